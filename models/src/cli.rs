@@ -26,6 +26,7 @@ use crate::membership::MembershipModel;
 use crate::raft::RaftModel;
 use crate::read_index::ReadIndexModel;
 use crate::recovery::RecoveryModel;
+use crate::supervisor::SupervisorModel;
 
 /// Largest number of checks that run at the same time. Each can need a few gigabytes with `--deep`.
 const PARALLEL_JOBS_MAX: usize = 4;
@@ -44,6 +45,7 @@ const GROUPS: &[Group] = &[
     Group::of::<RecoveryModel>(),
     Group::of::<LockModel>(),
     Group::of::<LogTimeModel>(),
+    Group::of::<SupervisorModel>(),
     Group::of::<TombstoneModel>(),
     Group::of::<ExchangeModel>(),
     Group::of::<LwwMapModel>(),

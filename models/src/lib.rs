@@ -38,6 +38,8 @@ cfg_if::cfg_if! {
         mod old_names;
         mod page;
         pub mod raft;
+        #[doc(hidden)]
+        pub mod supervisor;
         pub mod read_index;
         pub mod recovery;
         pub mod search;

@@ -16,6 +16,7 @@ use plimsoll_models::membership::MembershipModel;
 use plimsoll_models::raft::RaftModel;
 use plimsoll_models::read_index::ReadIndexModel;
 use plimsoll_models::recovery::RecoveryModel;
+use plimsoll_models::supervisor::SupervisorModel;
 
 const PAGE: &str = include_str!("../../docs/models.md");
 const REFERENCE: &str = include_str!("../README.md");
@@ -28,7 +29,7 @@ struct EngineModel {
     mutants: Vec<(&'static str, &'static str, usize)>,
 }
 
-fn engine_models() -> [EngineModel; 7] {
+fn engine_models() -> [EngineModel; 8] {
     fn describe<G: ModelGroup>() -> EngineModel {
         EngineModel {
             invariants: G::INVARIANTS.iter().map(|invariant| invariant.name).collect(),
@@ -44,6 +45,7 @@ fn engine_models() -> [EngineModel; 7] {
         describe::<RecoveryModel>(),
         describe::<LockModel>(),
         describe::<LogTimeModel>(),
+        describe::<SupervisorModel>(),
     ]
 }
 
@@ -69,7 +71,7 @@ fn each_engine_bug_is_refuted_or_explained() {
     listed.sort();
 
     let bugs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../bugs");
-    let folders = ["cluster", "consensus", "lock", "machine", "raft", "storage"];
+    let folders = ["cluster", "consensus", "lock", "machine", "raft", "storage", "supervisor"];
     let files = folders.iter().flat_map(|folder| bugs.join(folder).read_dir().unwrap());
     let mut files: Vec<_> =
         files.map(|it| it.unwrap().file_name().into_string().unwrap()).collect();

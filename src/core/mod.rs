@@ -11,6 +11,7 @@
 //! | `raft` | a member of a cluster, around raft-rs |
 //! | `crdt`, `gossip` | a replica; how replicas reach each other |
 //! | `check` | the specification and the checkers of histories, which share no code with `kv` |
+//! | `supervisor` | which process runs the node of a data folder |
 //! | `lock`, `policy`, `kv_api` | the holder of a lock; permissions; the rules of Lua's `KV` |
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
@@ -27,6 +28,8 @@ pub mod policy;
 #[cfg(feature = "raft")]
 pub mod raft;
 pub mod storage;
+#[doc(hidden)]
+pub mod supervisor;
 pub(crate) mod types;
 
 pub use types::*;

@@ -209,6 +209,7 @@ fn locks_end_with_their_folder() {
     thread::sleep(Duration::from_secs(1));
     fs::rename(site.folder.join("data"), site.folder.join("away")).unwrap();
     wait_until("the locks end", || locks.iter().all(|lock| !lock.is_held()));
+    assert_eq!(lock(&engines[0], "c").unwrap_err().detail("reason"), Some(&"folder_lost".into()));
 }
 
 #[test]
@@ -313,11 +314,15 @@ fn idle_node_exits_when_its_folder_is_moved_away() {
 fn node_restores_its_lock_file_for_older_releases() {
     let site = Site::new();
     let worker = site.worker();
+    let client = site.open();
+    let jobs = client.store("app:jobs").unwrap();
+    jobs.set("n", 0, None).unwrap();
     let file = site.raft_folder().join("lock");
+    fs::remove_file(site.folder.join("data/_sys/socket")).unwrap();
     fs::remove_file(&file).unwrap();
     wait_until("the file is back", || file.exists() && site.is_held_by(worker.0.id()));
     assert!(fs::File::open(&file).unwrap().try_lock().is_err());
-    site.open().store("app:jobs").unwrap().set("n", 1, None).unwrap();
+    increment(&jobs);
     assert!(site.is_held_by(worker.0.id()));
 }
 
@@ -332,4 +337,131 @@ fn reader_notices_a_new_folder_whose_log_ends_alike() {
         writer.close();
         assert_eq!(count(&reader.store("app:jobs").unwrap()), round);
     }
+}
+
+#[test]
+fn failed_node_names_the_cause_and_comes_back_with_its_watches_and_locks() {
+    let site = Site::new();
+    let engines = [site.open(), site.open()];
+    let stores = engines.each_ref().map(|engine| engine.store("app:jobs").unwrap());
+    stores.iter().for_each(|store| store.set("n", 1, None).unwrap());
+    let lock = stores[0].lock("job", LockOptions::default()).unwrap();
+    let query = WatchQuery { prefix: "n".into(), after: None };
+    let watches = stores.each_ref().map(|store| store.watch(&query).unwrap());
+
+    // Another lock file stops the node, and a start fails while it can't save its identity.
+    let (obstacle, other) =
+        (site.folder.join("data/_sys/raft/identity.new"), site.folder.join("x"));
+    fs::create_dir(&obstacle).unwrap();
+    fs::write(&other, "").unwrap();
+    fs::rename(other, site.raft_folder().join("lock")).unwrap();
+    for store in &stores {
+        wait_until("the cause", || {
+            store.set("k", 1, None).is_err_and(|it| it.message().contains("identity.new"))
+        });
+    }
+
+    fs::remove_dir(obstacle).unwrap();
+    for store in &stores {
+        wait_until("the node is back", || store.set("k", 1, None).is_ok());
+        increment(store);
+    }
+    for watch in watches {
+        let values =
+            watch.take(2).map(|change| change.unwrap().events.remove(0).entry.unwrap().value);
+        assert_eq!(values.collect::<Vec<_>>(), [2, 3].map(Value::Integer));
+    }
+    lock.release().unwrap();
+}
+
+#[test]
+fn reader_takes_nothing_over_and_its_quiet_watch_follows_the_node() {
+    let site = Site::new();
+    let (worker, reader, writer) = (site.worker(), site.open(), site.open());
+    let store = reader.store("app:jobs").unwrap();
+    let watch = store.watch(&WatchQuery { prefix: "n".into(), after: None }).unwrap();
+    drop(worker);
+    assert!(store.has("worker").unwrap());
+    assert!(!is_locked(&site.raft_folder()));
+
+    let jobs = writer.store("app:jobs").unwrap();
+    jobs.set("n", 1, None).unwrap();
+    assert_eq!(count(&store), 1);
+    (0..20).for_each(|_| jobs.set("busy", "x".repeat(1_000_000), None).unwrap());
+    writer.close();
+    store.set("n", 2, None).unwrap();
+    let values = watch.take(2).map(|change| change.unwrap().events.remove(0).entry.unwrap().value);
+    assert_eq!(values.collect::<Vec<_>>(), [1, 2].map(Value::Integer));
+}
+
+#[test]
+fn error_names_the_paused_process_that_has_the_folder() {
+    let site = Site::new();
+    let worker = site.worker();
+    let pause = format!("kill -STOP {}", worker.0.id());
+    assert!(
+        crate::support::program::command("sh", &site.folder, &["-c", &pause])
+            .status()
+            .unwrap()
+            .success()
+    );
+    let error = site.open().store("app:jobs").unwrap().get("worker").unwrap_err();
+    assert!(error.message().contains(&format!("process {}", worker.0.id())), "{error}");
+}
+
+#[test]
+fn socket_has_the_owner_and_the_mode_of_the_data() {
+    use std::os::unix::fs::{MetadataExt as _, chown};
+
+    let site = Site::new();
+    drop(site.worker());
+    let lock = site.raft_folder().join("lock");
+    fs::set_permissions(&lock, fs::Permissions::from_mode(0o660)).unwrap();
+    // Only root can give a file away.
+    _ = chown(&lock, Some(65_534), Some(65_534));
+    let _worker = site.worker();
+    let access =
+        |path| fs::metadata(path).map(|it| (it.uid(), it.gid(), it.mode() & 0o777)).unwrap();
+    assert_eq!(access(site.folder.join("data/_sys/socket")), access(lock));
+}
+
+#[test]
+fn first_server_gets_the_folder_from_a_program_without_a_failed_call() {
+    let site = Site::new();
+    let engine = site.open();
+    let jobs = engine.store("app:jobs").unwrap();
+    jobs.set("n", 0, None).unwrap();
+    thread::scope(|scope| {
+        let starting = scope.spawn(|| site.start(&["node", "--config", "c.yaml"]));
+        let steps =
+            (0..).take_while(|_| !starting.is_finished()).inspect(|_| increment(&jobs)).count();
+        let node = starting.join().unwrap();
+        assert!(site.is_held_by(node.0.id()));
+        assert_eq!(count(&jobs), steps as i64);
+    });
+}
+
+#[test]
+fn watch_runs_the_node_only_for_its_own_keys_and_stays_a_reader() {
+    let site = Site::new();
+    let write = |key, ttl_ms| {
+        let (engine, ttl) = (site.open(), plimsoll::entry::Ttl::from_ms(ttl_ms).unwrap());
+        engine.store("app:jobs").unwrap().set(key, 1, ttl).unwrap();
+        engine.close();
+    };
+    write("other", 500);
+    let identity = || fs::read(site.raft_folder().join("identity")).unwrap();
+    let (reader, before) = (site.open(), identity());
+    let store = reader.store("app:jobs").unwrap();
+    let watch = store.watch(&WatchQuery { prefix: "n".into(), after: None }).unwrap();
+    thread::sleep(Duration::from_millis(1_500));
+    assert_eq!(identity(), before, "each start is counted");
+
+    write("n", 500);
+    let has_entries = watch.take(2).map(|change| change.unwrap().events[0].entry.is_some());
+    assert_eq!(has_entries.collect::<Vec<_>>(), [true, false]);
+    wait_until("the folder is free", || !is_locked(&site.raft_folder()));
+    fs::remove_dir_all(site.folder.join("data")).unwrap();
+    thread::sleep(Duration::from_millis(200));
+    assert_eq!(store.has("n"), Ok(false));
 }

@@ -126,7 +126,7 @@ async fn lagging_watch_ends_with_its_last_delivered_version() {
     let mut watch = handle.watch(&WatchQuery::default()).await.unwrap();
     handle.set("k", 0, None).await.unwrap();
     assert_eq!(drain(&mut watch).await, ["1: put k"]);
-    for i in 0..=HISTORY_REVISIONS_MAX {
+    for i in 0..2 * HISTORY_REVISIONS_MAX {
         handle.set("k", i, None).await.unwrap();
     }
     let error = watch.next(None).await.unwrap_err();

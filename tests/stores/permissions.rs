@@ -362,8 +362,8 @@ async fn lagging_watch_names_the_last_revision_its_actor_received() {
     root.set("secret:2", 1, None).await.unwrap();
     let after_that = watch.next(Some(Duration::ZERO)).await;
     assert_eq!(after_that.unwrap_err().kind(), ErrorKind::Timeout);
-    for i in 0..=plimsoll::limits::HISTORY_REVISIONS_MAX {
-        root.set("secret:3", i, None).await.unwrap();
+    for i in 0..2 * plimsoll::limits::HISTORY_REVISIONS_MAX {
+        root.set("user:3", i, None).await.unwrap();
     }
     let error = watch.next(None).await.unwrap_err();
     assert_eq!(error.detail("reason"), Some(&"compacted".into()));

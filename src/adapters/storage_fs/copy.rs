@@ -15,8 +15,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::lock::LOCK_FILE;
-use super::{disk_error, is_unused, sorted_names, sync_folder};
+use super::{LOCK_FILE, disk_error, is_unused, sorted_names, sync_folder};
 use crate::core::storage::{Disk, DiskError, DiskErrorKind, FileRole, IDENTITY, SECTOR_BYTES};
 
 /// Files of a folder, copied into memory. Changes affect only the copy.

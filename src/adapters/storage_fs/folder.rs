@@ -13,7 +13,7 @@ use crate::adapters::fork::Marked;
 #[derive(Debug)]
 pub(crate) struct Folder {
     /// Absolute path, because the process may change its working directory.
-    pub(super) path: PathBuf,
+    pub(crate) path: PathBuf,
     #[cfg(unix)]
     handle: Marked<File>,
 }

@@ -16,8 +16,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use super::disk_error;
 use super::folder::{Folder, Found, Opening, look_up};
+use super::{LOCK_FILE, disk_error};
 use crate::adapters::fork::{self, Marked};
 use crate::core::storage::{DiskError, DiskErrorKind};
 
@@ -134,7 +134,12 @@ pub fn is_held_by_node(error: &DiskError) -> bool {
 /// Returns true if the process that has the folder open, or had it open last, runs a node.
 #[cfg(all(feature = "node", feature = "store"))]
 pub(crate) fn was_last_held_by_node(folder: &Path) -> bool {
-    File::open(folder.join(LOCK_FILE)).is_ok_and(|file| read_holder(&file).ends_with(RUNS_A_NODE))
+    last_holder(folder).ends_with(RUNS_A_NODE)
+}
+
+/// Returns the name of the process that has the folder open, or had it open last.
+pub(crate) fn last_holder(folder: &Path) -> String {
+    File::open(folder.join(LOCK_FILE)).map_or(UNKNOWN_HOLDER.into(), |file| read_holder(&file))
 }
 
 /// Locks a folder and records this process in the lock file. Returns None if the folder is in use.
@@ -183,7 +188,7 @@ pub(super) fn acquire(
         }
 
         // Each new lock holder gets the full waiting time.
-        let current_holder = File::open(&path).map_or(UNKNOWN_HOLDER.into(), |it| read_holder(&it));
+        let current_holder = last_holder(folder);
         if current_holder != holder {
             holder = current_holder;
             holder_since = Instant::now();
@@ -221,11 +226,9 @@ fn read_holder(mut file: &File) -> String {
     }
 }
 
-/// Name of the lock file in a data folder.
-pub(super) const LOCK_FILE: &str = "lock";
 /// Addition to the lock file's line if the process runs a node.
 const RUNS_A_NODE: &str = ", which runs a node";
-const UNKNOWN_HOLDER: &str = "another process";
+pub(crate) const UNKNOWN_HOLDER: &str = "another process";
 /// Number of successive holders for which a process waits at most.
 const HOLDERS_MAX: u32 = 12;
 /// Time between two attempts to take the lock.

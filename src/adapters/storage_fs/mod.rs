@@ -34,10 +34,15 @@ use file::DataFile;
 #[cfg(all(feature = "node", feature = "store"))]
 pub(crate) use folder::Folder;
 use folder::{Found, Opening, look_up};
+use lock::LockedFolder;
 pub use lock::{FolderLock, Patience, is_held_by_node, is_locked};
-use lock::{LOCK_FILE, LockedFolder};
 #[cfg(all(feature = "node", feature = "store"))]
-pub(crate) use lock::{is_file_locked, loss_error, was_last_held_by_node};
+pub(crate) use lock::{
+    UNKNOWN_HOLDER, is_file_locked, last_holder, loss_error, was_last_held_by_node,
+};
+
+/// Name of the lock file in a data folder.
+pub(crate) const LOCK_FILE: &str = "lock";
 
 /// Folder of real files, open for writing.
 #[derive(Debug)]
@@ -266,7 +271,14 @@ fn disk_error(action: &str, path: &Path, error: &std::io::Error) -> DiskError {
         }
         _ => DiskErrorKind::Failed,
     };
-    DiskError::new(kind, format!("{action} {}: {error}", path.display()))
+    let is_unsupported = matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported);
+    #[cfg(unix)]
+    let is_unsupported = is_unsupported || error.raw_os_error() == Some(libc::ENOLCK);
+    let hint = match is_unsupported && error.raw_os_error().is_some() {
+        true => "; the file system does not support this, so keep the data on a local disk",
+        false => "",
+    };
+    DiskError::new(kind, format!("{action} {}: {error}{hint}", path.display()))
 }
 
 /// Time for which [`FsDisk::open`] waits for a lock. While a process starts another one, the new

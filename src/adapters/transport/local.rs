@@ -1,4 +1,4 @@
-//! Connections between the processes of one user on one computer, over a Unix socket.
+//! Connections between the processes on one computer, over a Unix socket.
 //!
 //! They use the same handshake and frames as TCP connections. The mode of the socket's file decides
 //! who may connect, so their secret is public. Systems without Unix sockets get `Unsupported`.
@@ -68,7 +68,7 @@ pub(crate) async fn accept(
 mod system {
     use std::fs::{self, File, Permissions};
     use std::os::fd::AsRawFd as _;
-    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown};
 
     use socket2::{Domain, SockAddr, Socket, Type};
     use tokio::net::UnixListener;
@@ -85,14 +85,14 @@ mod system {
     }
 
     impl Listener {
-        /// Listens at a path, in place of an earlier socket. Only the owner may connect.
-        pub(crate) fn bind(path: &Path) -> io::Result<Self> {
+        /// Listens at a path, in place of an earlier socket. Those who may write to `model` may connect.
+        pub(crate) fn bind(path: &Path, model: &Path) -> io::Result<Self> {
             _ = fs::remove_file(path);
             let listener = Marked::open(|| {
                 let socket = new_socket()?;
                 with_address(path, |address| socket.bind(address))?;
                 // Nobody can connect before `listen`.
-                fs::set_permissions(path, Permissions::from_mode(0o600))?;
+                copy_access(&fs::metadata(model)?, path)?;
                 socket.listen(CONNECTIONS_MAX as i32)?;
                 UnixListener::from_std(socket.into())
             })?;
@@ -111,6 +111,35 @@ mod system {
                 _ = fs::remove_file(&self.path);
             }
         }
+    }
+
+    /// Gives a socket the owner and the mode of a file, so that a process of another user locks nobody out.
+    #[expect(unsafe_code, reason = "the standard library follows links when it sets a mode")]
+    fn copy_access(model: &fs::Metadata, socket: &Path) -> io::Result<()> {
+        _ = lchown(socket, Some(model.uid()), Some(model.gid()))
+            .or_else(|_| lchown(socket, None, Some(model.gid())));
+        let has_group = fs::symlink_metadata(socket)?.gid() == model.gid();
+        let mode = 0o600 | (model.mode() & if has_group { 0o066 } else { 0o006 });
+        let path = std::ffi::CString::new(socket.as_os_str().as_encoded_bytes())?;
+        // SAFETY: the path is a C string.
+        if unsafe {
+            libc::fchmodat(
+                libc::AT_FDCWD,
+                path.as_ptr(),
+                mode as libc::mode_t,
+                libc::AT_SYMLINK_NOFOLLOW,
+            )
+        } == 0
+        {
+            return Ok(());
+        }
+        // Some file systems have no modes for sockets. A private folder protects them as well.
+        let is_private = socket
+            .parent()
+            .and_then(|it| it.metadata().ok())
+            .is_some_and(|it| it.mode() & 0o011 == 0);
+        fs::set_permissions(socket, Permissions::from_mode(0o600))
+            .or_else(|error| if is_private { Ok(()) } else { Err(error) })
     }
 
     /// Returns true if a process listens at the path, and this one may connect.
@@ -162,7 +191,7 @@ mod system {
     pub(crate) enum Listener {}
 
     impl Listener {
-        pub(crate) fn bind(_: &Path) -> io::Result<Self> {
+        pub(crate) fn bind(_: &Path, _: &Path) -> io::Result<Self> {
             Err(io::ErrorKind::Unsupported.into())
         }
 

@@ -51,7 +51,7 @@ impl Stores {
             Self::One(store) => vec![store.id().to_owned()],
         };
         let mut status = StatusResponse { stores, ..StatusResponse::default() };
-        let Some(cluster) = self.cluster().await? else {
+        let Some(cluster) = &self.cluster().await? else {
             return Ok(StatusResponse { ready: true, ..status });
         };
 
@@ -70,10 +70,10 @@ impl Stores {
     }
 
     /// Returns the access to the cluster, or None without one. Starts the node if necessary.
-    pub async fn cluster(&self) -> Result<Option<&ClusterAccess>> {
+    pub async fn cluster(&self) -> Result<Option<ClusterAccess>> {
         match self {
             Self::Engine(engine) if engine.config().cluster().is_some() => {
-                Ok(Some(engine.node().await?.session().access()))
+                Ok(Some(engine.current_node().await?.session().access().clone()))
             }
             _ => Ok(None),
         }

@@ -95,6 +95,27 @@ impl RevisionChange {
     }
 }
 
+/// Changes that have happened since a watch has last moved its position.
+#[cfg(any(feature = "node", feature = "store"))]
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Distance {
+    revisions: usize,
+    bytes: usize,
+}
+
+#[cfg(any(feature = "node", feature = "store"))]
+impl Distance {
+    pub fn add(&mut self, change: &RevisionChange) {
+        self.revisions += 1;
+        self.bytes += change.size_bytes();
+    }
+
+    /// Returns true if the watch should move on, well before the history drops its position.
+    pub const fn is_far(self) -> bool {
+        self.revisions >= HISTORY_REVISIONS_MAX / 8 || self.bytes >= HISTORY_BYTES_MAX / 8
+    }
+}
+
 /// Element of the change history: the changes of one command, with their cached size and hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct StoredChange {

@@ -62,6 +62,8 @@ pub use command::{
     Write, WriteResult,
 };
 pub use digest::Digest;
+#[cfg(any(feature = "node", feature = "store"))]
+pub(crate) use history::Distance;
 pub use history::{KeyEvent, RevisionChange};
 pub use key::{KeyRef, QualifiedKey};
 pub use log_entry::{LogEntry, decode_command, encode_command};

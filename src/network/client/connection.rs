@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::attempts::{ConnectAttempts, NextAttempt};
 use super::pending::{PendingRequest, PendingRequests, ResponseSender};
 use super::{BACKOFF_MAX, BACKOFF_MIN, ClientOptions, KEEPALIVE_PERIOD, SILENCE_MAX};
-use crate::adapters::transport::{Connection, FrameSender, TransportError};
+use crate::adapters::transport::{Connection, FrameSender, TransportError, local};
 use crate::core::kv::FIRST_FORMAT;
 use crate::core::raft::{Failure, FailureReason};
 use crate::core::types::error::Outcome;
@@ -152,7 +152,7 @@ impl ConnectionTask {
             let was_short = connected_at.elapsed() < CONNECTION_TIME_MIN;
             if was_short {
                 pause = (2 * pause).min(BACKOFF_MAX);
-                self.accept_requests_during(sleep(pause)).await?;
+                self.back_off(pause).await?;
             } else {
                 pause = BACKOFF_MIN;
             }
@@ -188,13 +188,19 @@ impl ConnectionTask {
             self.connect_errors = attempts.describe_failures();
             match next_attempt {
                 NextAttempt::Immediate => {}
-                NextAttempt::AfterPause(pause) => self.accept_requests_during(sleep(pause)).await?,
+                NextAttempt::AfterPause(pause) => self.back_off(pause).await?,
                 NextAttempt::GiveUp { errors } => self.fail_all_pending(&errors),
             }
         }
 
         // All requests have failed or were canceled, so we no longer need a connection.
         Ok(None)
+    }
+
+    /// Pauses before the next attempt. A Unix socket is cheap to try, and often changes its process.
+    async fn back_off(&mut self, pause: Duration) -> Result<(), ClientDropped> {
+        let is_local = self.options.addresses.iter().all(|it| local::socket_of(it).is_some());
+        self.accept_requests_during(sleep(if is_local { BACKOFF_MIN } else { pause })).await
     }
 
     /// Awaits `future`, while continuing to accept new requests and to enforce request timeouts.

@@ -15,7 +15,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -35,9 +35,9 @@ const TIMEOUT_WITHOUT_OVERFLOW: Duration = Duration::from_hours(87_600);
 /// Connection to a cluster that executes each write exactly once.
 pub struct ClusterSession {
     access: ClusterAccess,
-    state: Mutex<SessionState>,
+    state: Arc<Mutex<SessionState>>,
     /// Locked by the write that opens the client session. Other writes wait for it.
-    opening: tokio::sync::Mutex<()>,
+    opening: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Client session and the writes that [`ClusterSession::resolve`] can send again.
@@ -60,7 +60,13 @@ impl ClusterSession {
     /// Creates a session. The first write opens it in the cluster.
     #[must_use]
     pub fn new(access: ClusterAccess) -> Self {
-        Self { access, state: Mutex::default(), opening: tokio::sync::Mutex::default() }
+        Self { access, state: Arc::default(), opening: Arc::default() }
+    }
+
+    /// Returns the same session on another way to the cluster.
+    #[cfg(feature = "store")]
+    pub(crate) fn through(&self, access: ClusterAccess) -> Self {
+        Self { access, state: Arc::clone(&self.state), opening: Arc::clone(&self.opening) }
     }
 
     /// Returns the node or client that this session uses.

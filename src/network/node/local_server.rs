@@ -65,6 +65,10 @@ impl NodeHandle {
         self.inbox.closed().await;
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        self.inbox.is_closed()
+    }
+
     /// Stops the node as after a failure of its disks.
     pub(crate) async fn fail(&self, why: String) {
         _ = self.inbox.send(Input::ReplicasFailed(why)).await;
@@ -138,7 +142,7 @@ mod tests {
             ClusterNode::open_on(disks, options, RandomNumbers::from_system()).await.unwrap();
         let (socket, start) = (folder.path().join("socket"), Instant::now());
         let server = LocalServer::start(
-            local::Listener::bind(&socket).unwrap(),
+            local::Listener::bind(&socket, &folder.path().join("raft/lock")).unwrap(),
             node.handle().clone(),
             "n1".into(),
         );

@@ -27,7 +27,7 @@
 //!    missed.
 //! 4. It sends messages immediately, while the disk is still writing.
 //! 5. The disk task writes in order, combines waiting batches, and reports what is durable.
-//! 6. A disk failure stops the node. Nothing restarts it automatically.
+//! 6. A disk failure stops the node. Its caller may open it again.
 //! 7. The driver publishes the state machine before it sends responses, so that a confirmed read
 //!    finds all earlier writes.
 //!

@@ -32,6 +32,13 @@ impl<T: Clone + Send + 'static> FolderCache<T> {
         Self { folder, cache: Arc::default() }
     }
 
+    /// Frees the data, unless it is being loaded.
+    pub(super) fn clear(&self) {
+        if let Ok(mut cache) = self.cache.try_lock() {
+            *cache = None;
+        }
+    }
+
     /// Returns the data of the folder. Calls `load` only if the folder has changed since the last call.
     ///
     /// A canceled call still finishes loading and fills the cache. Without that, a watch with short timeouts would

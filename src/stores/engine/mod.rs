@@ -9,17 +9,12 @@
 //! store return `UNAVAILABLE`.
 //!
 //! `resources` opens the stores and databases. The other modules serve the replicated stores:
-//! - `node` starts the cluster node of this process (`running_node`), with `node_options` and `node_folders`.
-//! - `standby` takes over from another process with the same configuration.
-//! - `lazy_node` delays that start until a call needs the node.
-//! - `lazy_store` and `polling_watch` meanwhile read the node's data folders, through a `folder_cache`.
+//! - `replicated` is such a store. It reads the files, through a `folder_cache`, while nobody serves them.
+//! - `supervised` finds or starts the node for its calls.
+//! - `node` is a client or a `running_node`, which has `node_options` and `node_folders`.
 
 #[cfg(feature = "node")]
 mod folder_cache;
-#[cfg(feature = "node")]
-mod lazy_node;
-#[cfg(feature = "node")]
-mod lazy_store;
 #[cfg(feature = "node")]
 mod node;
 #[cfg(feature = "node")]
@@ -27,12 +22,12 @@ mod node_folders;
 #[cfg(feature = "node")]
 mod node_options;
 #[cfg(feature = "node")]
-mod polling_watch;
+mod replicated;
 mod resources;
 #[cfg(feature = "node")]
 mod running_node;
 #[cfg(feature = "node")]
-mod standby;
+mod supervised;
 
 use std::fmt;
 use std::sync::Arc;
@@ -41,6 +36,7 @@ use tokio::sync::RwLock;
 
 use crate::core::kv_api::Namespaces;
 use crate::core::policy::{Actor, Permission, Policies, Rights, Subject};
+use crate::core::supervisor::Role;
 use crate::core::types::error::{Error, ErrorKind, Result};
 use crate::stores::config::{Config, EntryKind, RegistryEntry, did_you_mean};
 use crate::stores::store::{LockContext, RawWallClock, StoreBackend, StoreHandle};
@@ -80,39 +76,6 @@ pub struct Plimsoll {
     actor: Arc<Actor>,
 }
 
-/// Reason why a process opens its cluster node. It decides how the process treats others with its configuration.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(feature = "cli"), allow(dead_code))]
-pub(crate) enum Purpose {
-    /// A program uses the stores. It runs the node for the others, or is a client and stands by.
-    Embedded,
-    /// A command uses the stores for a moment. Several commands open a standalone node by turns.
-    Command,
-    /// A program needs the node itself for a moment, and neither serves others nor is their client.
-    Exclusive,
-    /// A program needs the node itself for good. It waits for a previous one that is still ending.
-    RunNode,
-    /// `plimsoll node` runs it, and gets the folders back after a restart.
-    Server,
-}
-
-#[cfg(feature = "node")]
-impl Purpose {
-    /// Returns true if a client of another process is as good as the node.
-    const fn shares(self) -> bool {
-        matches!(self, Self::Embedded | Self::Command)
-    }
-
-    /// Returns true if the process that runs the node accepts others on its socket.
-    fn serves(self, options: &crate::stores::config::ClusterOptions) -> bool {
-        match self {
-            Self::Embedded | Self::RunNode | Self::Server => true,
-            Self::Command => options.membership.socket_addr().is_some(),
-            Self::Exclusive => false,
-        }
-    }
-}
-
 /// The part of an engine that all actors share.
 struct SharedEngine {
     policies: Policies,
@@ -129,10 +92,10 @@ impl Plimsoll {
     /// Returns the error of the first broken entry, and closes the entries that are already open. An unreachable
     /// database is not an error here; its first use tries again.
     pub async fn open(config: Config) -> Result<Self> {
-        Self::open_for(Purpose::Embedded, config).await
+        Self::open_as(Role::Keeper, config).await
     }
 
-    pub(crate) async fn open_for(purpose: Purpose, config: Config) -> Result<Self> {
+    pub(crate) async fn open_as(role: Role, config: Config) -> Result<Self> {
         let mut lock_context = LockContext::default();
         if let Some(cluster) = config.cluster() {
             lock_context.clock_bound = cluster.raft.clock_bound;
@@ -141,7 +104,7 @@ impl Plimsoll {
         let shared = SharedEngine {
             lock_context: Arc::new(lock_context),
             policies: collect_policies(&config),
-            resources: Resources::new(Arc::new(config), purpose),
+            resources: Resources::new(Arc::new(config), role),
             is_closed: RwLock::new(false),
         };
         let engine = Self { shared: Arc::new(shared), actor: Arc::new(Actor::anonymous()) };
@@ -242,19 +205,29 @@ impl Plimsoll {
     /// With the role `client`, the result is only a client of the other nodes. The same holds if a store of this
     /// engine has found that another process runs the node.
     ///
+    /// If the node fails, the stores go on with a new one, but this method keeps returning the first.
+    ///
     /// # Errors
     /// - `INVALID` if the configuration enables no cluster.
     /// - `UNAVAILABLE` after [`Plimsoll::close`].
     /// - Any error from opening the node.
     #[cfg(feature = "node")]
     pub async fn node(&self) -> Result<&OpenNode> {
-        let Some(node) = self.shared.resources.node() else {
-            return Err(Error::invalid(
-                "no cluster is enabled; write cluster.enabled: true in the configuration",
-            )
-            .with_detail("field", "cluster.enabled"));
-        };
-        node.run().await
+        boxed(self.shared.resources.node()?.lend()).await
+    }
+
+    /// Returns the current node or client, and starts the node like [`Plimsoll::node`].
+    #[cfg(feature = "grpc")]
+    pub(crate) async fn current_node(&self) -> Result<Arc<OpenNode>> {
+        boxed(self.shared.resources.node()?.host()).await
+    }
+
+    /// Lets later writes give up the data folder when they end.
+    #[cfg(feature = "cli")]
+    pub(crate) fn write_as_guest(&self) {
+        if let Ok(owner) = self.shared.resources.node() {
+            owner.node.set_role_of_writes(Role::Guest);
+        }
     }
 
     /// Returns the ids of the stores that the actor may open, in order.

@@ -1,19 +1,16 @@
 //! Opens the cluster node of this process, or a client of the cluster, from the section `cluster`.
 //!
 //! With the role `client`, the process opens nothing on disk; it sends all requests to the nodes in
-//! `membership.join_addrs`. Of several processes with the same role `server`, the first one runs the node. The others
-//! are its clients, and stand by to take over (`standby`).
+//! `membership.join_addrs`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use super::Purpose;
 use super::node_folders::NodeFolders;
 use super::node_options::client_options;
 use super::running_node::RunningNode;
-use super::standby::Standby;
 use crate::adapters::transport::local;
-use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
+use crate::core::types::error::Result;
 use crate::network::client::{Client, ClientOptions};
 use crate::network::cluster::{ClusterAccess, ClusterSession};
 use crate::network::node::ClusterNode;
@@ -23,9 +20,7 @@ use crate::stores::config::{ClusterOptions, RaftRole, RegistryEntry};
 #[derive(Debug)]
 pub struct OpenNode {
     /// The running node, or None if this process is a client.
-    running: Option<RunningNode>,
-    /// Task of a client that takes over when the process of its node ends.
-    standby: Option<Standby>,
+    pub(super) running: Option<RunningNode>,
     session: Arc<ClusterSession>,
 }
 
@@ -41,81 +36,45 @@ impl OpenNode {
     ///   support an option, such as HTTP.
     /// - `INTERNAL` if the folder is damaged.
     pub async fn open(options: &ClusterOptions, entries: &[RegistryEntry]) -> Result<Self> {
-        Self::open_for(Purpose::Exclusive, options, entries).await
-    }
-
-    /// Opens the node like [`OpenNode::open`], or a client of another process if the purpose allows that.
-    ///
-    /// # Errors
-    /// As [`OpenNode::open`].
-    pub(super) async fn open_for(
-        purpose: Purpose,
-        options: &ClusterOptions,
-        entries: &[RegistryEntry],
-    ) -> Result<Self> {
         if options.raft.role == RaftRole::Client {
-            let servers = options.membership.join_addrs.iter().map(ToString::to_string).collect();
-            return Ok(Self::client(client_options(options, servers)?, None));
+            return Self::client_of_cluster(options);
         }
-        let folders = NodeFolders::new(options);
-        let running = match RunningNode::start(purpose, options, entries).await {
-            Ok(running) => running,
-            // An older release, or a process of another user, may still accept clients on its port.
-            Err(error) if purpose.shares() && error.kind() == ErrorKind::Unavailable => {
-                let address = client_address(options).filter(|_| folders.are_locked());
-                let addresses = vec![address.ok_or(error)?];
-                return Ok(Self::client(client_options(options, addresses)?, None));
-            }
-            Err(error) => return Err(error),
-        };
-
-        // A node that `plimsoll node` may want back is used through its socket, like that of another process.
-        let is_borrowed = |running: &RunningNode| {
-            purpose.shares() && running.is_serving() && folders.belong_to_a_server()
-        };
-        Ok(match running {
-            Some(running) if !is_borrowed(&running) => Self::direct(running),
-            running => {
-                let addresses = local::address_of(&folders.socket).into_iter().collect();
-                let name = options.name.clone();
-                let standby = Standby::start(options, entries, running);
-                Self::client(
-                    ClientOptions { addresses, secret: local::SECRET, name },
-                    Some(standby),
-                )
-            }
-        })
+        Ok(Self::direct(RunningNode::start(options, entries, None).await??))
     }
 
-    fn direct(running: RunningNode) -> Self {
+    pub(super) fn direct(running: RunningNode) -> Self {
         let session = ClusterSession::new(ClusterAccess::Node(running.node.handle().clone()));
-        Self { running: Some(running), standby: None, session: Arc::new(session) }
+        Self { running: Some(running), session: Arc::new(session) }
     }
 
-    fn client(options: ClientOptions, standby: Option<Standby>) -> Self {
+    pub(super) fn client_of_cluster(options: &ClusterOptions) -> Result<Self> {
+        let servers = options.membership.join_addrs.iter().map(ToString::to_string).collect();
+        client_options(options, servers).map(Self::client)
+    }
+
+    pub(super) fn client_of_socket(options: &ClusterOptions) -> Self {
+        let addresses = local::address_of(&NodeFolders::new(options).socket).into_iter().collect();
+        Self::client(ClientOptions { addresses, secret: local::SECRET, name: options.name.clone() })
+    }
+
+    /// Returns None if the node has no port for clients.
+    pub(super) fn client_of_port(options: &ClusterOptions) -> Option<Result<Self>> {
+        Some(client_options(options, vec![client_address(options)?]).map(Self::client))
+    }
+
+    fn client(options: ClientOptions) -> Self {
         let session = ClusterSession::new(ClusterAccess::Client(Client::new(options)));
-        Self { running: None, standby, session: Arc::new(session) }
+        Self { running: None, session: Arc::new(session) }
     }
 
-    /// Takes the node from a client that has taken over. The client goes on using it through the socket.
-    pub(super) async fn keep_node(&self) -> Option<Self> {
-        self.standby.as_ref()?.keep_node().await.map(Self::direct)
+    /// Makes the writes continue another client session.
+    pub(super) fn in_session(self, session: &ClusterSession) -> Self {
+        Self { session: Arc::new(session.through(self.session.access().clone())), ..self }
     }
 
-    /// Fails if the node's folders are known to be removed or replaced.
-    pub(super) fn check_folders(&self) -> Result<()> {
-        let loss = self.running.as_ref().and_then(RunningNode::loss);
-        let Some(loss) = loss.or_else(|| self.standby.as_ref()?.loss()) else { return Ok(()) };
-        Err(Error::unavailable(format!("the node has stopped: {}; restart the program", loss.what))
-            .with_detail("reason", "folder_lost")
-            .with_outcome(Outcome::None)
-            // A client goes on when another process starts a node.
-            .with_retryable(self.standby.is_some()))
-    }
-
-    /// Records in the lock files that a server holds them, so that other processes do not wait for their release.
-    pub(super) fn mark_locks_as_long_lived(&self) {
-        self.running.iter().for_each(RunningNode::mark_locks_as_long_lived);
+    /// Returns true for a node in this process that takes no more calls.
+    pub(super) fn has_stopped(&self) -> bool {
+        self.running.as_ref().is_some_and(RunningNode::has_stopped)
     }
 
     /// Returns the node in this process, or None for a client.
@@ -129,9 +88,6 @@ impl OpenNode {
 
     /// Stops the node after its acknowledged writes are durable.
     pub async fn close(&self) {
-        if let Some(standby) = &self.standby {
-            standby.close().await;
-        }
         if let Some(running) = &self.running {
             running.close().await;
         }

@@ -5,20 +5,15 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::Purpose;
 use crate::adapters::fork::Marked;
-use crate::adapters::private_files::{file_options, folder_builder};
-use crate::adapters::storage_fs::{self, FsDisk, Patience};
+use crate::adapters::private_files::{copy_owner_and_mode, file_options, folder_builder};
+use crate::adapters::storage_fs::{self, Folder, FsDisk, LOCK_FILE, Patience};
 use crate::adapters::transport::local;
 use crate::core::storage::{DiskError, DiskErrorKind, IDENTITY, StorageError};
+use crate::core::supervisor::PATIENCE_MS;
 use crate::core::types::error::{Error, Result};
 use crate::network::node::{Disks, storage_error};
 use crate::stores::config::{ClusterOptions, default_folder};
-
-/// Maximum time to wait for another process to release a folder lock. The wait restarts for each new lock holder.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Number of attempts to take a [`ServerClaim`].
-const CLAIM_ATTEMPTS: usize = 40;
 
 /// Data folders of a node: one for the Raft engine, one for the CRDT replicas.
 pub(super) struct NodeFolders<'a> {
@@ -36,21 +31,12 @@ pub(super) struct ServerClaim {
     _file: Marked<File>,
 }
 
-impl ServerClaim {
-    /// Returns None if another server has the claim, or the file can't be created.
-    fn take(path: &Path) -> Option<Self> {
-        // Without a socket, those who leave the folders to the server could not use it.
-        local::address_of(path)?;
-        let mut options = file_options();
-        let file = Marked::open(|| options.write(true).create(true).open(path)).ok()?;
-        // Each look of a standby locks the file for a moment.
-        for _ in 0..CLAIM_ATTEMPTS {
-            if file.try_lock().is_ok() {
-                return Some(Self { _file: file });
-            }
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        None
+/// The folders that a node has used. Others at the same path may be empty, or an unfinished copy.
+pub(super) struct KnownFolders([Folder; 2]);
+
+impl KnownFolders {
+    pub(super) fn are_in_place(&self) -> bool {
+        self.0.iter().all(|folder| folder.is_in_place() && !storage_fs::is_unused(&folder.path))
     }
 }
 
@@ -118,12 +104,48 @@ impl<'a> NodeFolders<'a> {
 
     /// Returns true if a process runs the node, and this one may use its socket.
     pub(super) fn are_served(&self) -> bool {
-        is_served(&self.socket)
+        local::address_of(&self.socket).is_some() && local::is_listening(&self.socket)
     }
 
-    /// Returns true if `plimsoll node` has ever asked for the folders.
-    pub(super) fn belong_to_a_server(&self) -> bool {
-        self.claim_file.exists()
+    /// Listens on the socket, for all users who may write to the folders. Not every file system has sockets.
+    pub(super) fn listen(&self) -> Option<local::Listener> {
+        local::address_of(&self.socket)?;
+        local::Listener::bind(&self.socket, &self.raft_dir.join(LOCK_FILE)).ok()
+    }
+
+    /// Returns the name of the process that has the folders open.
+    pub(super) fn holder(&self) -> Option<String> {
+        self.are_locked().then(|| storage_fs::last_holder(&self.raft_dir))
+    }
+
+    /// Returns None unless both folders have data.
+    pub(super) fn remember(&self) -> Option<KnownFolders> {
+        let folders = [Folder::open(&self.raft_dir).ok()?, Folder::open(&self.crdt_dir).ok()?];
+        Some(KnownFolders(folders)).filter(KnownFolders::are_in_place)
+    }
+
+    pub(super) fn loss_error(&self) -> Error {
+        let loss = storage_fs::loss_error(self.data_dir());
+        Error::unavailable(format!(
+            "the node has stopped: {}; put it back, or restart the program",
+            loss.what
+        ))
+        .with_detail("reason", "folder_lost")
+    }
+
+    /// Returns None if another process has locked the claim's file, or the file can't be created.
+    pub(super) fn claim(&self) -> Option<ServerClaim> {
+        // Without a socket, those who leave the folders to the server could not use it.
+        local::address_of(&self.socket)?;
+        let (mut options, path) = (file_options(), &self.claim_file);
+        if let (Ok(new), Ok(lock)) = (
+            file_options().write(true).create_new(true).open(path),
+            File::open(self.raft_dir.join(LOCK_FILE)),
+        ) {
+            copy_owner_and_mode(&lock, &new);
+        }
+        let file = Marked::open(|| options.write(true).open(path)).ok()?;
+        file.try_lock().ok().map(|()| ServerClaim { _file: file })
     }
 
     /// Returns true if `plimsoll node` has the folders or waits for them.
@@ -131,60 +153,46 @@ impl<'a> NodeFolders<'a> {
         storage_fs::is_file_locked(&self.claim_file)
     }
 
-    /// Returns true if the process that had the folders has ended, and was not `plimsoll node`.
-    pub(super) fn are_abandoned(&self) -> bool {
-        let may_be_restarting =
-            || self.belong_to_a_server() && storage_fs::was_last_held_by_node(&self.raft_dir);
-        !self.are_locked() && !self.are_claimed() && !may_be_restarting()
+    /// Returns true if the last process that has opened the folders meant to keep them.
+    pub(super) fn were_last_hosted(&self) -> bool {
+        storage_fs::was_last_held_by_node(&self.raft_dir)
     }
 
-    /// Creates and locks the data folders. Waits a few seconds if another process holds the locks.
+    /// Returns true if `plimsoll node` has had the folders last.
+    pub(super) fn are_reserved(&self) -> bool {
+        self.claim_file.exists() && self.were_last_hosted()
+    }
+
+    /// Creates and locks the data folders. The inner error says that another process has them.
     ///
-    /// If a server holds the locks, this fails after a short check, unless the purpose is to run a server too.
-    /// Returns None if the purpose allows to be a client, and another process serves the folders or has claimed them.
-    pub(super) async fn open(
-        &self,
-        purpose: Purpose,
-    ) -> Result<Option<(Disks<FsDisk>, Option<ServerClaim>)>> {
+    /// If `waits` is true, that process gets a few seconds, unless it means to keep them.
+    pub(super) async fn open(&self, waits: bool) -> Result<Result<Disks<FsDisk>>> {
         let is_new = !self.have_data();
 
-        // Waiting for a file lock blocks the thread.
-        let waits_for_nodes = matches!(purpose, Purpose::RunNode | Purpose::Server);
-        let lock_wait = Patience { for_each: LOCK_TIMEOUT, waits_for_nodes };
+        // Each look of another process locks the folder for a moment, and waiting blocks the thread.
+        let patience =
+            Patience { for_each: Duration::from_millis(PATIENCE_MS), waits_for_nodes: !waits };
         let (raft_dir, crdt_dir) = (self.raft_dir.clone(), self.crdt_dir.clone());
-        let (socket, claim_file) = (self.socket.clone(), self.claim_file.clone());
         let open_task = tokio::task::spawn_blocking(move || {
-            let is_client = Cell::new(false);
+            let is_held = Cell::new(false);
             let gives_up = || {
-                is_client.set(purpose.shares() && is_served(&socket));
-                is_client.get()
+                is_held.set(!waits && storage_fs::is_locked(&raft_dir));
+                is_held.get()
             };
-            let is_promised = || {
-                purpose.shares()
-                    && !storage_fs::is_locked(&raft_dir)
-                    && storage_fs::is_file_locked(&claim_file)
-            };
-            if gives_up() || is_promised() {
-                return Ok(None);
-            }
-            let claim = || (purpose == Purpose::Server).then(|| ServerClaim::take(&claim_file))?;
-            let early_claim = claim();
-            let raft = match FsDisk::open_unless(&raft_dir, &lock_wait, &gives_up) {
-                Err(_) if is_client.get() => return Ok(None),
-                result => result?,
-            };
-            let crdt = Some(FsDisk::open_within(&crdt_dir, &lock_wait)?);
-            // The folder was new, or a previous server had the claim.
-            Ok(Some((Disks { raft, crdt }, early_claim.or_else(claim))))
+            let disks = FsDisk::open_unless(&raft_dir, &patience, &gives_up).and_then(|raft| {
+                Ok(Disks { raft, crdt: Some(FsDisk::open_within(&crdt_dir, &patience)?) })
+            });
+            (disks, is_held.get())
         });
-        let result = open_task.await.expect("opening a folder does not panic");
-        let Some(opened) = result.map_err(|error| self.diagnose_open_error(error))? else {
-            return Ok(None);
+        let opened = match open_task.await.map_err(|error| Error::internal(error.to_string()))? {
+            (Ok(disks), _) => disks,
+            (Err(error), true) => return Ok(Err(self.diagnose_open_error(error))),
+            (Err(error), false) => return Err(self.diagnose_open_error(error)),
         };
 
         // Record who owns the folder, so that the node finds its data even if the host is renamed.
         default_folder::write_owner_marker(&self.options.name, self.data_dir(), is_new);
-        Ok(Some(opened))
+        Ok(Ok(opened))
     }
 
     /// Converts a failure to open the data folders to an error that names the cause and the fix.
@@ -197,7 +205,16 @@ impl<'a> NodeFolders<'a> {
             return permission_error(self.data_dir(), "can't be written", &cause);
         }
         if error.kind == DiskErrorKind::Locked {
-            return Error::unavailable(format!("{error}; {}", self.hint_for_locked_folder(&error)));
+            let problem = match self.are_served() {
+                true => "",
+                false => {
+                    " and has no socket that this process can use (another user, an older release, or a file system without sockets)"
+                }
+            };
+            return Error::unavailable(format!(
+                "{error}{problem}; {}",
+                self.hint_for_locked_folder(&error)
+            ));
         }
         storage_error(&StorageError::Disk(error))
     }
@@ -225,10 +242,6 @@ impl<'a> NodeFolders<'a> {
     fn data_dir(&self) -> &Path {
         &self.options.raft.data_dir
     }
-}
-
-fn is_served(socket: &Path) -> bool {
-    local::address_of(socket).is_some() && local::is_listening(socket)
 }
 
 /// Converts a failure to read a data folder to an error that names the cause.

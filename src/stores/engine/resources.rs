@@ -5,20 +5,18 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-#[cfg(feature = "node")]
-use std::time::Duration;
 
 use tokio::sync::OnceCell;
 
-use super::Purpose;
 #[cfg(feature = "node")]
-use super::lazy_node::LazyNode;
+use super::replicated::{Kind, ReplicatedStore};
 #[cfg(feature = "node")]
-use super::lazy_store::{LazyStore, ReplicatedKind};
+use super::supervised::NodeOwner;
 #[cfg(feature = "postgres")]
 use crate::adapters::sql::PostgresDatabase;
 #[cfg(feature = "sql")]
 use crate::adapters::sql::{Database, SqliteDatabase, SqliteFile};
+use crate::core::supervisor::Role;
 use crate::core::types::error::{Error, Result};
 use crate::core::types::value::Value;
 use crate::stores::config::{Config, EntryId, EntryKind, RegistryEntry};
@@ -36,19 +34,19 @@ pub(super) struct Resources {
     databases: BTreeMap<EntryId, Database>,
     /// Cluster node of this process, or None if the configuration enables no cluster.
     #[cfg(feature = "node")]
-    node: Option<Arc<LazyNode>>,
+    node: Option<NodeOwner>,
 }
 
 impl Resources {
     #[cfg_attr(not(feature = "node"), allow(unused_variables))]
-    pub(super) fn new(config: Arc<Config>, purpose: Purpose) -> Self {
+    pub(super) fn new(config: Arc<Config>, role: Role) -> Self {
         let store_entries = config.entries().iter().filter(|entry| entry.kind().is_store());
         Self {
             stores: store_entries.map(|entry| (entry.id().clone(), OnceCell::new())).collect(),
             #[cfg(feature = "sql")]
             databases: create_databases(&config),
             #[cfg(feature = "node")]
-            node: LazyNode::from_config(&config, purpose).map(Arc::new),
+            node: NodeOwner::new(&config, role),
             config,
         }
     }
@@ -62,8 +60,13 @@ impl Resources {
     }
 
     #[cfg(feature = "node")]
-    pub(super) fn node(&self) -> Option<&LazyNode> {
-        self.node.as_deref()
+    pub(super) fn node(&self) -> Result<&NodeOwner> {
+        self.node.as_ref().ok_or_else(|| {
+            Error::invalid(
+                "no cluster is enabled; write cluster.enabled: true in the configuration",
+            )
+            .with_detail("field", "cluster.enabled")
+        })
     }
 
     /// Opens a store or database that is configured with `auto_start`, and creates missing tables and folders.
@@ -102,9 +105,8 @@ impl Resources {
             #[cfg(feature = "node")]
             EntryKind::RaftStore(_) | EntryKind::CrdtStore(_) => {
                 // Opening the node creates its data folders.
-                let node = self.node().ok_or_else(|| no_cluster_error(entry))?;
-                node.get_or_open().await?;
-                Ok(())
+                let node = &self.node.as_ref().ok_or_else(|| no_cluster_error(entry))?.node;
+                node.call(node.role_of_writes()).await.map(drop)
             }
             _ => Ok(()),
         }
@@ -131,11 +133,16 @@ impl Resources {
             }
             #[cfg(feature = "node")]
             EntryKind::RaftStore(options) => {
-                self.open_replicated_store(entry, ReplicatedKind::Raft(options.clone())).await
+                self.open_replicated_store(entry, &options.keyspace, Kind::Raft).await
             }
             #[cfg(feature = "node")]
             EntryKind::CrdtStore(options) => {
-                self.open_replicated_store(entry, ReplicatedKind::Crdt(options.clone())).await
+                self.open_replicated_store(
+                    entry,
+                    &options.keyspace,
+                    Kind::Crdt { durable: options.durable },
+                )
+                .await
             }
             #[cfg(not(feature = "node"))]
             EntryKind::RaftStore(_) | EntryKind::CrdtStore(_) => Err(self.no_node_error(entry)),
@@ -147,27 +154,11 @@ impl Resources {
     async fn open_replicated_store(
         &self,
         entry: &RegistryEntry,
-        kind: ReplicatedKind,
+        keyspace: &crate::core::types::keyspace::Keyspace,
+        kind: Kind,
     ) -> Result<Arc<dyn Store>> {
-        let lazy_node = self.node.as_ref().ok_or_else(|| no_cluster_error(entry))?;
-
-        // Don't start a standalone node before the first write: a running node locks out older releases and other users.
-        if lazy_node.is_standalone() {
-            let store = LazyStore::new(lazy_node, kind);
-            store.check_saved_data_is_readable().await?;
-            return Ok(Arc::new(store));
-        }
-
-        // Don't wait for the other members, which may be down for long. Each request reports their absence.
-        let sync_timeout = Duration::ZERO;
-        match lazy_node.get_or_open().await {
-            Ok(node) => Ok(kind.open_store(node, sync_timeout).await),
-            // Another process runs the node and accepts no clients. The data on disk is still readable.
-            Err(_) if lazy_node.folders().are_locked() => {
-                Ok(Arc::new(LazyStore::new(lazy_node, kind)))
-            }
-            Err(error) => Err(error),
-        }
+        let node = Arc::clone(&self.node.as_ref().ok_or_else(|| no_cluster_error(entry))?.node);
+        ReplicatedStore { node, keyspace: keyspace.clone(), kind }.open().await
     }
 
     /// Returns the error for a replicated store in a build that can't run a node.

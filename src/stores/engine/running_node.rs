@@ -1,18 +1,15 @@
 //! A node that runs in this process, with its folders, its HTTP server and its socket.
 
+use std::sync::Once;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-#[cfg(feature = "http")]
-use std::time::Instant;
 
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use super::Purpose;
-use super::node_folders::{NodeFolders, ServerClaim};
+use super::node_folders::{KnownFolders, NodeFolders};
 use super::node_options::node_options;
 use crate::adapters::storage_fs::{FolderLock, FsDisk};
-use crate::adapters::transport::local;
-use crate::core::storage::DiskError;
 use crate::core::types::error::{Error, Result};
 #[cfg(feature = "http")]
 use crate::network::http::{HttpListener, HttpServer};
@@ -21,6 +18,10 @@ use crate::stores::config::{ClusterOptions, RegistryEntry};
 
 /// Time between two checks that the node still has its folders.
 const FOLDER_CHECK_PERIOD: Duration = Duration::from_millis(100);
+/// Time after the start for which calls wait for the CRDT replicas of a node without peers.
+const READY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same with peers, which may be down for long. Each call then reports their absence.
+const MEMBER_READY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time to wait for the HTTP address to become free.
 #[cfg(feature = "http")]
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,21 +37,32 @@ pub(super) struct RunningNode {
     http: Option<HttpServer>,
     pub(super) node: ClusterNode,
     locks: Vec<FolderLock>,
-    _claim: Option<ServerClaim>,
+    ready_by: Instant,
+    announced: Once,
+    is_closed: AtomicBool,
+}
+
+/// Terms of a start under a supervisor. Such a node serves other processes, and does not wait for them.
+#[derive(Clone, Copy)]
+pub(super) struct Sharing<'a> {
+    /// True if the process will keep the folders.
+    pub is_host: bool,
+    /// The only folders in which the node may start, or None for any.
+    pub known: Option<&'a KnownFolders>,
 }
 
 impl RunningNode {
     /// Opens the folders, then the socket and the HTTP address, then the node.
     ///
-    /// Returns None if another process is to run the node, and will serve this one.
+    /// The inner error says that another process has the folders.
     ///
     /// # Errors
     /// As [`OpenNode::open`](super::OpenNode::open).
     pub(super) async fn start(
-        purpose: Purpose,
         options: &ClusterOptions,
         entries: &[RegistryEntry],
-    ) -> Result<Option<Self>> {
+        sharing: Option<Sharing<'_>>,
+    ) -> Result<Result<Self>> {
         // Check everything before the first change on disk, so that a failed start leaves nothing behind.
         reject_unsupported_eviction(options)?;
         let node_options = node_options(options, entries)?;
@@ -63,18 +75,23 @@ impl RunningNode {
         #[cfg(not(feature = "http"))]
         reject_unsupported_http(options)?;
 
-        let Some((disks, claim)) = folders.open(purpose).await? else { return Ok(None) };
+        let disks = match folders.open(sharing.is_none()).await? {
+            Ok(disks) => disks,
+            Err(held) => return Ok(Err(held)),
+        };
+        if sharing.and_then(|it| it.known).is_some_and(|known| !known.are_in_place()) {
+            return Err(folders.loss_error());
+        }
         let mut locks = vec![disks.raft.lock()];
         locks.extend(disks.crdt.as_ref().map(FsDisk::lock));
-        if purpose == Purpose::Server {
+        if sharing.is_some_and(|it| it.is_host) {
             announce(&locks);
         }
 
         // Listen before the data is loaded, so that other processes stop waiting for the folders.
         // Not every file system has sockets. Without one, these processes go on waiting.
-        let serves = purpose.serves(options) && local::address_of(&folders.socket).is_some();
         let has_folders = locks.iter().all(|lock| lock.check().is_ok());
-        let socket = (serves && has_folders).then(|| local::Listener::bind(&folders.socket));
+        let socket = sharing.filter(|_| has_folders).and_then(|_| folders.listen());
         // Bind only now: the process that held the folder locks may also have held the address.
         #[cfg(feature = "http")]
         let listener = bind_http(options).await?;
@@ -82,32 +99,41 @@ impl RunningNode {
         let handle = node.handle();
         tokio::spawn(watch_folders(handle.clone(), locks.clone()));
         let serve = |socket| LocalServer::start(socket, handle.clone(), options.name.clone());
-        Ok(Some(Self {
-            local_server: socket.and_then(Result::ok).map(serve),
+        let has_peers = options.membership.socket_addr().is_some();
+        Ok(Ok(Self {
+            local_server: socket.map(serve),
             #[cfg(feature = "http")]
             http: listener.map(|listener| listener.serve(handle.clone(), Some(folders.raft_dir))),
             node,
             locks,
-            _claim: claim,
+            ready_by: Instant::now() + if has_peers { MEMBER_READY_TIMEOUT } else { READY_TIMEOUT },
+            announced: Once::new(),
+            is_closed: AtomicBool::new(false),
         }))
     }
 
-    /// Returns true if other processes can use this node.
-    pub(super) const fn is_serving(&self) -> bool {
-        self.local_server.is_some()
+    /// Returns how much longer calls wait for the CRDT replicas to start.
+    pub(super) fn time_to_get_ready(&self) -> Option<Duration> {
+        self.ready_by.checked_duration_since(Instant::now())
     }
 
-    /// Returns how the node has lost a folder, if it has.
-    pub(super) fn loss(&self) -> Option<DiskError> {
-        self.locks.iter().find_map(FolderLock::loss).cloned()
+    pub(super) fn has_stopped(&self) -> bool {
+        self.is_closed()
+            || self.node.handle().is_closed()
+            || self.locks.iter().any(|it| it.loss().is_some())
     }
 
-    pub(super) fn mark_locks_as_long_lived(&self) {
-        announce(&self.locks);
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn announce(&self) {
+        self.announced.call_once(|| announce(&self.locks));
     }
 
     /// Stops the node after its acknowledged writes are durable.
     pub(super) async fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
         if let Some(server) = &self.local_server {
             server.close().await;
         }

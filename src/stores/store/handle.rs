@@ -451,13 +451,12 @@ impl StoreHandle {
         }
         let info = &self.shared.info;
         self.require_feature(info.conditional_put && info.ttl && info.watch, "locks")?;
-        Ok((self.with_store(Arc::clone(&self.shared.store)), key))
-    }
-
-    /// Returns a separate handle with the id, the rights and the engine of this one.
-    pub(crate) fn with_store(&self, store: Arc<dyn Store>) -> Self {
-        let handle = Self::with_rights(self.id(), store, self.shared.rights.clone());
-        Self { lock_context: Arc::clone(&self.lock_context), ..handle }
+        let handle = Self::with_rights(
+            self.id(),
+            Arc::clone(&self.shared.store),
+            self.shared.rights.clone(),
+        );
+        Ok((Self { lock_context: Arc::clone(&self.lock_context), ..handle }, key))
     }
 
     /// Returns the store, or an error if the handle was released.

@@ -8,12 +8,15 @@
 //! finds the store full.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
+};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::sync::watch;
 
+use super::backlog::Backlog;
 use super::state_machine::{
     entry_from_put_reply, list_readable, opened_session, rejection_error,
     repeatable_transaction_results, to_entry, to_put_write, to_transaction, unexpected_reply,
@@ -24,8 +27,8 @@ use super::watch::{ChangeSource, NextChange};
 use super::watch_cursor::{WatchCursor, closed_error};
 use super::{Backend, Consistency, Info, RawWallClock, Store, SystemClock, Watch, WatchQuery};
 use crate::core::kv::{
-    Action, Command, CommandResult, FreeSpace, KeyRef, QualifiedKey, SessionId, SessionStamp,
-    StateMachine, Write,
+    Action, Command, CommandResult, Distance, FreeSpace, KeyRef, QualifiedKey, SessionId,
+    SessionStamp, StateMachine, Write,
 };
 use crate::core::policy::Rights;
 use crate::core::types::clock::{Clock, UnixMillis};
@@ -82,13 +85,30 @@ pub struct MemoryStore {
     next_log_index: AtomicU64,
     /// Channel that wakes the store's watches when an entry changes or the store closes.
     notifications: watch::Sender<Notification>,
+    /// The watches. Writers move them on, because the store may have no runtime for a task.
+    feeds: Mutex<Vec<Weak<Mutex<Feed>>>>,
+}
+
+/// Position of a watch in the history, and the changes before it that are still unread.
+struct Feed {
+    cursor: WatchCursor,
+    backlog: Backlog,
+}
+
+impl Feed {
+    /// Moves the next change into the backlog. Returns false if there is none.
+    fn read_ahead(&mut self, machine: &StateMachine) -> bool {
+        let position = Some(self.cursor.last_scanned_version());
+        let change = self.cursor.next(machine).transpose();
+        change.map(|change| self.backlog.push(position, change, self.cursor.shapes())).is_some()
+    }
 }
 
 /// Notification that an entry of the store has changed, or that the store has closed.
 #[derive(Clone, Copy, Default)]
 struct Notification {
-    /// Current revision of the store: a counter that grows with each command that changes an entry.
-    revision: u64,
+    /// Changes since a writer has last moved the watches on.
+    distance: Distance,
     is_closed: bool,
 }
 
@@ -148,6 +168,7 @@ impl MemoryStore {
             machine: RwLock::new(machine),
             next_log_index: AtomicU64::new(1),
             notifications: watch::Sender::new(Notification::default()),
+            feeds: Mutex::default(),
         });
 
         if let Some(interval) = options.cleanup_interval {
@@ -250,9 +271,22 @@ impl MemoryStore {
         let log_index = self.next_log_index.fetch_add(1, Ordering::Relaxed);
         let applied = machine.apply(log_index, now, command);
         if let Some(change) = applied.change {
-            self.notifications.send_modify(|latest| latest.revision = change.revision);
+            self.notifications.send_modify(|latest| {
+                latest.distance.add(&change);
+                if latest.distance.is_far() {
+                    latest.distance = Distance::default();
+                    self.fill_backlogs(machine);
+                }
+            });
         }
         applied.reply
+    }
+
+    fn fill_backlogs(&self, machine: &StateMachine) {
+        for feed in lock(&self.feeds).iter().filter_map(Weak::upgrade) {
+            let mut feed = lock(&feed);
+            while feed.backlog.has_room() && feed.read_ahead(machine) {}
+        }
     }
 
     fn read_lock(&self) -> Result<RwLockReadGuard<'_, StateMachine>> {
@@ -350,7 +384,13 @@ impl Store for MemoryStore {
         let notifications = self.notifications.subscribe();
         let machine = self.read_lock()?;
         let cursor = WatchCursor::new(&machine, &self.keyspace, query, rights)?;
-        Ok(Watch::new(MemoryChangeSource { store: self.weak_self.clone(), notifications, cursor }))
+        let feed = Arc::new(Mutex::new(Feed { cursor, backlog: Backlog::after(query.after) }));
+        let mut feeds = lock(&self.feeds);
+        if feeds.len() >= 2 * self.notifications.receiver_count() {
+            feeds.retain(|feed| feed.strong_count() > 0);
+        }
+        feeds.push(Arc::downgrade(&feed));
+        Ok(Watch::new(MemoryChangeSource { store: self.weak_self.clone(), notifications, feed }))
     }
 
     async fn open_session(&self) -> Result<SessionId> {
@@ -387,7 +427,7 @@ struct MemoryChangeSource {
     /// in memory.
     store: Weak<MemoryStore>,
     notifications: watch::Receiver<Notification>,
-    cursor: WatchCursor,
+    feed: Arc<Mutex<Feed>>,
 }
 
 impl MemoryChangeSource {
@@ -395,7 +435,15 @@ impl MemoryChangeSource {
     fn next_available(&mut self) -> Result<Option<Change>> {
         let store = self.store.upgrade().ok_or_else(closed_error)?;
         let machine = store.read_lock()?;
-        Ok(self.cursor.next(&machine)?.map(|change| change.in_wall_time(|| store.lag_ms())))
+        let mut feed = lock(&self.feed);
+        if feed.backlog.take_overflow() {
+            feed.read_ahead(&machine);
+        }
+        let Feed { cursor, backlog } = &mut *feed;
+        let next = backlog
+            .pop()
+            .or_else(|| Some(backlog.deliver(cursor.next(&machine).transpose()?, cursor.shapes())));
+        Ok(next.transpose()?.map(|change| change.in_wall_time(|| store.lag_ms())))
     }
 }
 
@@ -420,11 +468,12 @@ impl ChangeSource for MemoryChangeSource {
     }
 
     fn position(&self) -> Option<Version> {
-        Some(self.cursor.last_scanned_version())
+        let feed = lock(&self.feed);
+        feed.backlog.position(Some(feed.cursor.last_scanned_version()))
     }
 
     fn shapes(&self) -> Shapes {
-        self.cursor.shapes()
+        lock(&self.feed).backlog.shapes.clone()
     }
 }
 
@@ -452,6 +501,10 @@ async fn remove_expired_regularly(store: Weak<MemoryStore>, interval: Duration) 
             tokio::task::yield_now().await;
         }
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the error for a lock that a panic has poisoned. The state machine may be inconsistent.

@@ -24,6 +24,7 @@
 //!    adds the outcome `none` to all others.
 //! 6. A store receives only operations that its [`Info`] lists as supported.
 
+mod backlog;
 mod clock;
 #[cfg(feature = "node")]
 mod crdt;
@@ -36,6 +37,8 @@ mod memory;
 mod paging;
 #[cfg(feature = "node")]
 mod raft;
+#[cfg(feature = "node")]
+mod read_ahead;
 #[cfg(feature = "node")]
 mod saved;
 #[cfg(feature = "sql")]
@@ -69,12 +72,14 @@ pub use memory::{MemoryOptions, MemoryStore};
 #[cfg(feature = "node")]
 pub use raft::RaftStore;
 #[cfg(feature = "node")]
+pub(crate) use read_ahead::ReadAhead;
+#[cfg(feature = "node")]
 pub(crate) use saved::SavedStore;
 #[cfg(feature = "sql")]
 pub use sql::{SqlOptions, SqlStore};
 pub use watch::{ChangeSource, NextChange, Watch, WatchQuery};
 #[cfg(feature = "node")]
-pub(crate) use watch_cursor::WatchCursor;
+pub(crate) use watch_cursor::{WatchCursor, closed_error};
 
 pub use crate::old_names::store::*;
 

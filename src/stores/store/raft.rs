@@ -14,6 +14,7 @@ use async_trait::async_trait;
 use tokio::sync::watch;
 
 use super::paging::{list_remotely, page_from};
+use super::read_ahead::ReadAhead;
 use super::state_machine::{
     entry_from_put_reply, list_readable, opened_session, rejection_error,
     repeatable_transaction_results, to_operation_result, to_put_write, to_transaction,
@@ -115,13 +116,25 @@ impl RaftStore {
         Ok(to_page(&page, position))
     }
 
+    /// Starts a stream of changes that advances only while it is read.
+    pub(crate) async fn changes(
+        &self,
+        query: &WatchQuery,
+        rights: &Rights,
+    ) -> Result<Box<dyn ChangeSource>> {
+        match self.session.access() {
+            ClusterAccess::Node(node) => self.watch_local_node(node, query, rights).await,
+            ClusterAccess::Client(client) => self.watch_remote_node(client, query, rights).await,
+        }
+    }
+
     /// Starts a stream of key changes, read directly from the Raft node that runs in this process.
     async fn watch_local_node(
         &self,
         node: &NodeHandle,
         query: &WatchQuery,
         rights: &Rights,
-    ) -> Result<Watch> {
+    ) -> Result<Box<dyn ChangeSource>> {
         // The cursor tracks the watch's position in the history of changes. We create it from the
         // current state machine, which contains every write that has been acknowledged so far.
         let state_machine = read_current_state_machine(node).await?;
@@ -134,7 +147,7 @@ impl RaftStore {
         // The node's metrics count the watch as open for as long as this guard lives.
         let metrics_guard = node.metrics().track_open_watch();
         let health = node.health.clone();
-        Ok(Watch::new(LocalChangeSource {
+        Ok(Box::new(LocalChangeSource {
             state_updates,
             health,
             cursor,
@@ -148,11 +161,11 @@ impl RaftStore {
         client: &Client,
         query: &WatchQuery,
         rights: &Rights,
-    ) -> Result<Watch> {
+    ) -> Result<Box<dyn ChangeSource>> {
         let prefix = query.prefix.clone();
         let watch = client.watch(&self.keyspace, prefix, query.after, TIMEOUT).await?;
         let filter = WatchFilter::new(&self.keyspace, query, rights);
-        Ok(Watch::new(RemoteChangeSource { client: client.clone(), watch, filter }))
+        Ok(Box::new(RemoteChangeSource { client: client.clone(), watch, filter }))
     }
 }
 
@@ -225,10 +238,7 @@ impl Store for RaftStore {
     }
 
     async fn watch(&self, query: &WatchQuery, rights: &Rights) -> Result<Watch> {
-        match self.session.access() {
-            ClusterAccess::Node(node) => self.watch_local_node(node, query, rights).await,
-            ClusterAccess::Client(client) => self.watch_remote_node(client, query, rights).await,
-        }
+        Ok(Watch::new(ReadAhead::start(self.changes(query, rights).await?, query.after)))
     }
 
     async fn resolve(&self, write_id: &str, rights: &Rights) -> Result<ResolvedWrite> {

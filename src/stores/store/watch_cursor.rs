@@ -56,12 +56,6 @@ impl WatchCursor {
         })
     }
 
-    /// Returns a query with which a new watch continues from this cursor's position.
-    #[cfg(feature = "node")]
-    pub fn query(&self) -> WatchQuery {
-        WatchQuery { prefix: self.filter.prefix.clone(), after: Some(self.last_scanned_version()) }
-    }
-
     /// Returns the shapes of the values in the last change that [`Self::next`] has returned.
     pub fn shapes(&self) -> Shapes {
         self.filter.shapes()
@@ -80,12 +74,12 @@ impl WatchCursor {
         // Restoring a backup changes the epoch, and discards all earlier changes.
         let was_restored = machine.epoch() != self.epoch;
         if was_restored {
-            return Err(self.missed_changes_error());
+            return Err(missed_changes_error(self.last_delivered_version));
         }
 
         // Only recent changes are kept. We get None if some that we need were already discarded.
         let Some(changes) = machine.changes_after(self.last_scanned_revision) else {
-            return Err(self.missed_changes_error());
+            return Err(missed_changes_error(self.last_delivered_version));
         };
 
         for change in changes {
@@ -97,15 +91,13 @@ impl WatchCursor {
         }
         Ok(None)
     }
+}
 
-    /// Returns the error for a watch that has missed changes, because the store has discarded them.
-    ///
-    /// The error includes the last version that the watch has delivered, if any.
-    fn missed_changes_error(&self) -> Error {
-        match self.last_delivered_version {
-            Some(version) => changes_gone_error().with_detail("delivered", version.to_string()),
-            None => changes_gone_error(),
-        }
+/// Returns the error for a watch that has missed changes, because the store has discarded them.
+pub(super) fn missed_changes_error(delivered: Option<Version>) -> Error {
+    match delivered {
+        Some(version) => changes_gone_error().with_detail("delivered", version.to_string()),
+        None => changes_gone_error(),
     }
 }
 
@@ -208,6 +200,6 @@ fn changes_gone_error() -> Error {
 }
 
 /// Returns the error that ends a watch when its store closes.
-pub(super) fn closed_error() -> Error {
+pub(crate) fn closed_error() -> Error {
     Error::new(ErrorKind::Canceled, "the store is closed")
 }

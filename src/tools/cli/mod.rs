@@ -49,7 +49,7 @@ use crate::core::kv_api::Namespaces;
 use crate::core::types::error::{Error, ErrorKind};
 use crate::core::types::value::Value;
 use crate::stores::config::{Config, LoadOptions, LuatProject};
-use crate::stores::engine::{Plimsoll, Purpose};
+use crate::stores::engine::Plimsoll;
 use crate::stores::store::RawWallClock;
 use args::{CheckConfigArgs, Cli, ClusterArgs, Command, ConfigArgs, is_set};
 use signals::StopSignal;
@@ -252,16 +252,12 @@ fn namespaces(engine: &Plimsoll) -> Result<Namespaces, Error> {
 
 /// Opens the engine with the configuration that the arguments name, or with the built-in one.
 async fn open(args: &ConfigArgs) -> Result<Plimsoll, Error> {
-    open_for(Purpose::Command, args).await
-}
-
-async fn open_for(purpose: Purpose, args: &ConfigArgs) -> Result<Plimsoll, Error> {
     let config = match &args.config {
         Some(path) => Config::load(path, LoadOptions::default())
             .map_err(|error| if args.is_after_script { with_script_hint(error) } else { error })?,
         None => Config::builtin("."),
     };
-    Ok(Plimsoll::open_for(purpose, config).await?.as_actor(args.actor.to_actor()))
+    Ok(Plimsoll::open(config).await?.as_actor(args.actor.to_actor()))
 }
 
 fn with_script_hint(error: Error) -> Error {

@@ -12,11 +12,12 @@ use super::output::error_text;
 use super::signals::StopSignal;
 use super::{Exit, stdout};
 use crate::api::server::Server;
+use crate::core::supervisor::Role;
 use crate::core::types::error::Error;
 use crate::core::types::quote::visible;
 use crate::network::node::PublishedState;
 use crate::stores::config::{ClusterOptions, Config, LoadOptions};
-use crate::stores::engine::{Plimsoll, Purpose};
+use crate::stores::engine::Plimsoll;
 
 /// Runs `plimsoll node`: starts the configured node and its auto-start stores, and waits until the
 /// node stops.
@@ -35,7 +36,7 @@ async fn run(args: NodeArgs) -> Result<Exit, Error> {
     let config = Config::load(&args.config, LoadOptions::default())?;
     #[cfg(unix)]
     allow_more_open_files();
-    let engine = Plimsoll::open_for(Purpose::Server, config).await?;
+    let engine = Plimsoll::open_as(Role::Server, config).await?;
     // A client has access to a cluster, but no node of its own.
     let cluster_access = engine.node().await?;
     let Some(node) = cluster_access.node() else {

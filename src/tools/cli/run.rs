@@ -21,12 +21,12 @@ use std::path::Path;
 
 use super::args::RunArgs;
 use super::input::read_file;
-use super::{Exit, namespaces, open_for, output, stdout};
+use super::{Exit, namespaces, open, output, stdout};
 use crate::api::lua::mlua::{self, Function, Lua, MultiValue, Value};
 use crate::api::lua::{Sandbox, SandboxOptions, run_script, source_text};
 use crate::core::types::error::Error;
 use crate::core::types::value;
-use crate::stores::engine::{Plimsoll, Purpose};
+use crate::stores::engine::Plimsoll;
 pub use exit::{ScriptEnd, exit_process};
 pub use finish::{prepare_finalizers, run_finalizers};
 pub use script_output::ScriptOutput;
@@ -38,7 +38,7 @@ pub async fn run(args: RunArgs) -> Exit {
         Ok(source) => source,
         Err(error) => return error.into(),
     };
-    let engine = match open_for(Purpose::Embedded, &args.config).await {
+    let engine = match open(&args.config).await {
         Ok(engine) => engine,
         Err(error) => return error.into(),
     };

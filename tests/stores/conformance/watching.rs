@@ -141,6 +141,24 @@ async fn watch_after_a_version_of_another_epoch_is_rejected() {
 }
 
 #[tokio::test]
+async fn unread_watch_of_a_quiet_prefix_outlasts_busy_keys() {
+    where_watchable(async |store| {
+        let query = WatchQuery { prefix: "quiet".into(), after: None };
+        let mut watch = store.watch(&query).await.unwrap();
+        let start = watch.position();
+        let first = store.write("quiet", 1).await.version;
+        for _ in 0..20 {
+            store.set("busy", "x".repeat(1_000_000), None).await.unwrap();
+        }
+        let second = store.write("quiet", 2).await.version;
+        assert_eq!(watch.position(), start);
+        assert_eq!(next(&mut watch).await.revision, first);
+        assert_eq!(next(&mut watch).await.revision, second);
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_closed_watch_ends() {
     where_watchable(async |store| {
         let mut watch = store.watch(&WatchQuery::default()).await.unwrap();

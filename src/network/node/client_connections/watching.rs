@@ -3,8 +3,8 @@
 //! Invariants:
 //! 1. The client receives every matching change after the start, once and in order, or an error
 //!    that ends the watch.
-//! 2. If no change matches for a while, the client receives the latest revision without events. If
-//!    it later continues the watch on another node, it starts after that revision.
+//! 2. If no change matches for a while, or many do not, the client receives the latest revision without
+//!    events. If it later continues the watch on another node, it starts after that revision.
 //! 3. While the client does not read, the node keeps a position for it, not a queue of changes.
 //! 4. A node that falls behind the cluster ends the watch, and the client continues it elsewhere.
 
@@ -15,7 +15,7 @@ use tokio::sync::watch::Receiver;
 use tokio::time::{Instant, timeout};
 
 use super::RunningRequest;
-use crate::core::kv::{KeyEvent, RevisionChange, StateMachine};
+use crate::core::kv::{Distance, KeyEvent, RevisionChange, StateMachine};
 use crate::core::raft::{Failure, FailureReason};
 use crate::core::types::entry::Version;
 use crate::core::types::error::{Error, Result};
@@ -94,6 +94,8 @@ struct Watch<'a> {
     /// Revision (sequence number) of the last change that was sent to the client.
     last_sent_revision: u64,
     last_sent_at: Instant,
+    /// Changes that were scanned since the last progress update.
+    unreported: Distance,
 }
 
 impl<'a> Watch<'a> {
@@ -121,6 +123,7 @@ impl<'a> Watch<'a> {
             last_scanned_revision: revision,
             last_sent_revision: revision,
             last_sent_at: Instant::now(),
+            unreported: Distance::default(),
         })
     }
 
@@ -159,7 +162,7 @@ impl<'a> Watch<'a> {
     ///
     /// Returns None if the state machine has discarded these changes, or if a backup was restored.
     fn unscanned_changes(
-        &self,
+        &mut self,
         machine: &StateMachine,
         prefix: &[u8],
     ) -> Option<Vec<RevisionChange>> {
@@ -171,6 +174,7 @@ impl<'a> Watch<'a> {
         reaches!(batch.len(), BATCH_MAX);
         let last = self.last_scanned_revision + batch.len() as u64;
         let is_watched = |event: &KeyEvent| event.key.as_bytes().starts_with(prefix);
+        let batch = batch.inspect(|change| self.unreported.add(change));
         let relevant = batch.filter(|it| it.revision == last || it.events.iter().any(is_watched));
         let reduce = |change: &RevisionChange| {
             if change.events.iter().all(is_watched) {
@@ -186,7 +190,8 @@ impl<'a> Watch<'a> {
     ///
     /// If the client has received nothing for a while, any change is sent as a progress update.
     async fn send_if_relevant(&mut self, change: RevisionChange) -> Result<(), WatchEnd> {
-        let is_progress_due = self.last_sent_at.elapsed() >= PROGRESS_UPDATE_PERIOD;
+        let is_progress_due =
+            self.unreported.is_far() || self.last_sent_at.elapsed() >= PROGRESS_UPDATE_PERIOD;
         if change.events.is_empty() && !is_progress_due {
             return Ok(());
         }
@@ -194,6 +199,9 @@ impl<'a> Watch<'a> {
     }
 
     async fn send(&mut self, change: RevisionChange) -> Result<(), WatchEnd> {
+        if change.events.is_empty() {
+            self.unreported = Distance::default();
+        }
         self.last_sent_revision = change.revision;
         self.last_sent_at = Instant::now();
         let response = ClientResponse::Revision { epoch: self.epoch, change };

@@ -187,7 +187,7 @@ fn answer_for_error(request: Request, error: &Error) -> Answer {
         _ if matches!(reason, Some("forgotten" | "session_expired")) => Answer::Unresolvable,
         _ if is_unknown => Answer::Unknown,
         Request::Resolve => Answer::Unresolvable,
-        _ if error.retryable() => Answer::Failed,
+        _ if error.retryable() && !has_lost_folder(error) => Answer::Failed,
         _ => Answer::Refused,
     }
 }

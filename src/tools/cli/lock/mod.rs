@@ -8,7 +8,6 @@
 mod job;
 #[cfg(unix)]
 mod relay;
-mod shared_folder;
 #[cfg(unix)]
 mod signals;
 #[cfg(unix)]
@@ -87,7 +86,9 @@ async fn acquire(args: &LockArgs, opened: &OpenStore, signals: &mut Signals) -> 
     }
     options.time_to_stop = TIME_TO_STOP;
 
-    let attempt = shared_folder::store_for_lock(opened).start_lock(text_of(&key)?, &options)?;
+    // After Ctrl-Z, a process that kept the node would block all others.
+    opened.engine.write_as_guest();
+    let attempt = opened.store.start_lock(text_of(&key)?, &options)?;
     let failure = attempt.failure();
     // A wrong address must not look like a lock that is taken for long.
     let warn_once = async {

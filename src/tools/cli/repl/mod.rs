@@ -26,19 +26,19 @@ use std::io::{self, BufRead, BufReader, IsTerminal as _, Read as _, stdin};
 use tokio::task::block_in_place;
 
 use super::args::ReplArgs;
-use super::{Exit, namespaces, open_for, output, stdout};
+use super::{Exit, namespaces, open, output, stdout};
 use crate::api::lua::source_text;
 use crate::core::kv_api::Namespaces;
 use crate::core::types::error::Error;
 use crate::core::types::limits::REPL_CHUNK_BYTES_MAX;
-use crate::stores::engine::{Plimsoll, Purpose};
+use crate::stores::engine::Plimsoll;
 use chunk::Chunk;
 use editor::{LineEditor, Typed};
 use session::Repl;
 
 /// Runs `plimsoll repl`.
 pub async fn repl(args: ReplArgs) -> Exit {
-    let engine = match open_for(Purpose::Embedded, &args.config).await {
+    let engine = match open(&args.config).await {
         Ok(engine) => engine,
         Err(error) => return error.into(),
     };

@@ -1,0 +1,299 @@
+//! A Raft or CRDT store of an engine. Each call takes the route that the supervisor has at that moment.
+//!
+//! While nobody serves the data folder, reads use its files. They take no lock and create no data.
+
+mod watch;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use tokio::time::Instant;
+
+use super::boxed;
+use super::node::OpenNode;
+use super::node_options::replica_options;
+use super::supervised::{Call, PATIENCE, SupervisedNode};
+use crate::core::kv::{SessionId, SessionStamp};
+use crate::core::policy::Rights;
+use crate::core::supervisor::Role;
+use crate::core::types::entry::{
+    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Version,
+};
+use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::core::types::value::{Shape, Value};
+use crate::network::node::{SavedMachine, read_machine, read_replica};
+use crate::stores::store::{
+    CrdtStore, Info, RaftStore, ResolvedWrite, SavedStore, Store, Watch, WatchQuery,
+};
+
+#[derive(Clone)]
+pub(super) struct ReplicatedStore {
+    pub node: Arc<SupervisedNode>,
+    pub keyspace: Keyspace,
+    pub kind: Kind,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Raft,
+    Crdt { durable: bool },
+}
+
+/// Place from which a read takes its entries.
+enum Source {
+    Node(Arc<OpenNode>),
+    Files(SavedStore),
+    /// Nothing was written yet.
+    Empty,
+}
+
+impl ReplicatedStore {
+    /// Reports damage before the first call. Starts a node that has peers, because they count on it.
+    pub async fn open(self) -> Result<Arc<dyn Store>> {
+        let folders = self.node.folders();
+        if self.node.is_standalone() {
+            folders.check_no_data_is_left_behind()?;
+            folders.check_identity()?;
+            if self.node.route_of_read().await?.is_none() {
+                self.files().await?;
+            }
+        // If another process runs the node and accepts no clients, the files are still readable.
+        } else if let Err(error) = self.node.call(Role::Keeper).await
+            && !folders.are_locked()
+        {
+            return Err(error);
+        }
+        Ok(Arc::new(self))
+    }
+
+    /// Loads the entries from the files. Returns None if only a running node knows them.
+    async fn files(&self) -> Result<Option<Source>> {
+        let (folders, keyspace) = (self.node.folders(), self.keyspace.clone());
+        if !folders.have_data() {
+            folders.check_identity()?;
+            return Ok(self.node.is_standalone().then_some(Source::Empty));
+        }
+        Ok(match self.kind {
+            Kind::Raft => match self.node.saved_machine.get_or_load(read_machine).await? {
+                SavedMachine::Unfounded => self.node.is_standalone().then_some(Source::Empty),
+                SavedMachine::Whole(machine) => {
+                    Some(Source::Files(SavedStore::Raft(machine, keyspace)))
+                }
+                SavedMachine::Shared => None,
+            },
+            Kind::Crdt { durable: true } => {
+                let options = replica_options(&self.node.options().crdt);
+                match self
+                    .node
+                    .saved_replica
+                    .get_or_load(move |files| read_replica(files, options))
+                    .await?
+                {
+                    None => self.node.is_standalone().then_some(Source::Empty),
+                    // The replica must first fetch data from the other members.
+                    Some(replica) if replica.check_readable().is_err() => None,
+                    Some(replica) => {
+                        Some(Source::Files(SavedStore::Crdt(Box::new(replica), keyspace)))
+                    }
+                }
+            }
+            Kind::Crdt { durable: false } => {
+                (self.node.is_standalone() && !folders.are_locked()).then_some(Source::Empty)
+            }
+        })
+    }
+
+    async fn source(&self) -> Result<Source> {
+        if let Some(route) = self.node.route_of_read().await? {
+            return Ok(Source::Node(route));
+        }
+        // Only a node that runs already can have volatile entries.
+        let is_volatile = self.kind == Kind::Crdt { durable: false };
+        let role =
+            if is_volatile && self.node.is_standalone() { Role::Reader } else { Role::Keeper };
+        boxed(async {
+            Ok(match self.files().await? {
+                Some(source) => source,
+                None => Source::Node(Arc::clone(&self.node.call(role).await?.route)),
+            })
+        })
+        .await
+    }
+
+    /// Executes a read, and repeats it if its node goes away. So a read keeps no node running.
+    async fn reading<T, F>(&self, read: impl Fn(Source) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let mut first_repeat: Option<Instant> = None;
+        loop {
+            let route = match self.source().await? {
+                Source::Node(route) => route,
+                files => return read(files).await,
+            };
+            let may_repeat = first_repeat.is_none_or(|it| it.elapsed() < PATIENCE);
+            tokio::select! {
+                biased;
+                result = read(Source::Node(Arc::clone(&route))) => {
+                    if result.is_ok() || !route.has_stopped() || !may_repeat {
+                        return result.map_err(|error| self.node.explain(Some(&route), error));
+                    }
+                }
+                () = self.node.has_left(Some(&route)), if may_repeat && route.node().is_none() => {}
+            }
+            first_repeat.get_or_insert_with(Instant::now);
+        }
+    }
+
+    async fn writing(&self) -> Result<(Call<'_>, Box<dyn Store>)> {
+        let call = self.node.call(self.node.role_of_writes()).await?;
+        let store = self.store_on(&call.route).await;
+        Ok((call, store))
+    }
+
+    async fn store_on(&self, route: &OpenNode) -> Box<dyn Store> {
+        let (session, keyspace) = (route.session(), self.keyspace.clone());
+        let Kind::Crdt { durable } = self.kind else {
+            return Box::new(RaftStore::new(Arc::clone(session), keyspace));
+        };
+        let store = CrdtStore::new(session.access().clone(), keyspace, durable);
+        if let Some(time) = route.running.as_ref().and_then(|node| node.time_to_get_ready()) {
+            boxed(store.wait_until_ready(time)).await;
+        }
+        Box::new(store)
+    }
+
+    /// Returns the result of a read before the first write.
+    fn nothing_found<T: Default>(&self) -> Read<T> {
+        Read {
+            position: (self.kind == Kind::Raft).then_some(Version::BEGINNING),
+            ..Read::default()
+        }
+    }
+}
+
+#[async_trait]
+impl Store for ReplicatedStore {
+    fn info(&self) -> Info {
+        match self.kind {
+            Kind::Raft => RaftStore::common_info(),
+            Kind::Crdt { durable } => CrdtStore::common_info(durable),
+        }
+    }
+
+    async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
+        Ok(self.read(key).await?.found)
+    }
+
+    async fn has(&self, key: &Key) -> Result<bool> {
+        let read = |source| async move {
+            match source {
+                Source::Node(route) => self.store_on(&route).await.has(key).await,
+                Source::Files(saved) => Ok(saved.read(key)?.found.is_some()),
+                Source::Empty => Ok(false),
+            }
+        };
+        self.reading(read).await
+    }
+
+    async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
+        let read = |source| async move {
+            match source {
+                Source::Node(route) => self.store_on(&route).await.read(key).await,
+                Source::Files(saved) => saved.read(key),
+                Source::Empty => Ok(self.nothing_found()),
+            }
+        };
+        self.reading(read).await
+    }
+
+    async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
+        Ok(self.read_page(query, rights).await?.found)
+    }
+
+    async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
+        let read = |source| async move {
+            match source {
+                Source::Node(route) => self.store_on(&route).await.read_page(query, rights).await,
+                Source::Files(saved) => saved.list(query, rights).await,
+                Source::Empty => Ok(self.nothing_found()),
+            }
+        };
+        self.reading(read).await
+    }
+
+    async fn watch(&self, query: &WatchQuery, rights: &Rights) -> Result<Watch> {
+        watch::start(self, query, rights).await
+    }
+
+    async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
+        self.put_shaped(key, value, &Shape::Implied, options).await
+    }
+
+    async fn put_shaped(
+        &self,
+        key: Key,
+        value: Value,
+        shape: &Shape,
+        options: PutOptions,
+    ) -> Result<Entry> {
+        let (call, store) = self.writing().await?;
+        call.finish(store.put_shaped(key, value, shape, options).await).await
+    }
+
+    async fn delete(&self, key: &Key, if_version: Option<Version>) -> Result<bool> {
+        // Don't create a data folder just to delete from an empty store.
+        if if_version.is_none() && self.node.is_standalone() && self.node.is_unused() {
+            return Ok(false);
+        }
+        let (call, store) = self.writing().await?;
+        call.finish(store.delete(key, if_version).await).await
+    }
+
+    async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
+        self.transact_shaped(None, operations, &Shapes::default()).await
+    }
+
+    async fn transact_once(
+        &self,
+        stamp: SessionStamp,
+        operations: &[Operation],
+    ) -> Result<Vec<OperationResult>> {
+        self.transact_shaped(Some(stamp), operations, &Shapes::default()).await
+    }
+
+    async fn transact_shaped(
+        &self,
+        stamp: Option<SessionStamp>,
+        operations: &[Operation],
+        shapes: &Shapes,
+    ) -> Result<Vec<OperationResult>> {
+        // An earlier copy with this stamp may have been executed.
+        let outcome = if stamp.is_some() { Outcome::Unknown } else { Outcome::None };
+        let (call, store) = self.writing().await.map_err(|error| in_doubt_if(outcome, error))?;
+        call.finish(store.transact_shaped(stamp, operations, shapes).await).await
+    }
+
+    async fn resolve(&self, operation: &str, rights: &Rights) -> Result<ResolvedWrite> {
+        let in_doubt =
+            |error| in_doubt_if(Outcome::Unknown, error).with_detail("operation", operation);
+        let (call, store) = self.writing().await.map_err(in_doubt)?;
+        call.finish(store.resolve(operation, rights).await).await
+    }
+
+    async fn open_session(&self) -> Result<SessionId> {
+        let (call, store) = self.writing().await?;
+        call.finish(store.open_session().await).await
+    }
+}
+
+/// Gives the failure to reach a node the outcome of an earlier copy of the write.
+fn in_doubt_if(outcome: Outcome, error: Error) -> Error {
+    match error.kind() {
+        _ if outcome == Outcome::None => error,
+        ErrorKind::Unavailable | ErrorKind::Internal => error.with_outcome(outcome),
+        // Other kinds would say that the write was rejected.
+        _ => Error::unavailable(error.message()).with_outcome(outcome),
+    }
+}
