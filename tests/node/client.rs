@@ -353,6 +353,7 @@ async fn concurrent_calls_share_a_connection() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn five_hundred_idle_clients_do_not_delay_others() {
+    crate::support::program::require_open_files(2_048);
     let cluster = Cluster::founded().await;
     let mut clients = Vec::new();
     for place in 0..500 {

@@ -152,6 +152,8 @@ pub async fn member_status(handle: &NodeHandle) -> Option<MemberStatus> {
 }
 
 pub async fn open(folder: &Path, options: NodeOptions) -> ClusterNode {
+    // The nodes of all tests that run at a time share this limit.
+    super::program::require_open_files(256);
     let disk = FsDisk::open(folder).unwrap();
     ClusterNode::open(disk, options, RandomNumbers::from_system()).await.unwrap()
 }
