@@ -54,3 +54,4 @@ mod lua_values;
 mod sandbox;
 mod sandbox_patterns;
 mod seed_blocks;
+mod syncs;
