@@ -163,7 +163,11 @@ entries:
   local kv = assert(require("plimsoll").open("app.yaml")).KV.namespace("n")
   equal(select(2, pcall(kv.get, kv, "k")):kind(), "Unavailable")
   local threads, exposed = 0, 0
-  for mask in output_of(("cat /proc/%d/task/*/status"):format(process_id())):gmatch("SigBlk:%s*%x+(%x)%x%x%x\n") do
+  -- No child may read the masks, because this thread blocks all signals while it starts one.
+  for path in output_of(("ls /proc/%d/task/*/status"):format(process_id())):gmatch("%S+") do
+    local status = assert(io.open(path))
+    local mask = status:read("*a"):match("SigBlk:%s*%x+(%x)%x%x%x\n")
+    status:close()
     threads, exposed = threads + 1, exposed + 1 - tonumber(mask, 16) % 2
   end
   assert(threads >= 3)
