@@ -167,6 +167,10 @@ impl Task {
         }
         if needs_known_folder {
             tracing::warn!(target: "plimsoll::node", node = options.name, %error, "cannot take over");
+            // The next start may succeed, so watches and locks have to go on.
+            if error.kind() == ErrorKind::Internal {
+                return Err(Error::unavailable(error.message()));
+            }
         }
         Err(error)
     }
