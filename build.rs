@@ -20,6 +20,11 @@ fn main() {
     {
         println!("cargo::error={}", error.replace('\n', "\ncargo::error="));
     }
+    // Only our own simulator replaces the operating system, not every program that uses madsim.
+    let needed = ["CFG_MADSIM", "FEATURE_SIMULATION", "FEATURE_NODE", "FEATURE_STORE"];
+    if needed.iter().all(|name| env::var_os(format!("CARGO_{name}")).is_some()) {
+        println!("cargo::rustc-cfg=simulated");
+    }
     if env::var_os("CARGO_FEATURE_CLI").is_none() {
         return;
     }

@@ -7,7 +7,12 @@
 use std::time::{Duration, Instant};
 
 cfg_if::cfg_if! {
-    if #[cfg(unix)] {
+    if #[cfg(simulated)] {
+        pub(crate) fn now() -> Duration {
+            let awake = tokio::time::TimeHandle::try_current().map_or(Duration::ZERO, |it| it.elapsed());
+            super::system::current().map_or(awake, |system| awake + system.slept())
+        }
+    } else if #[cfg(unix)] {
         /// Returns the time since the computer has started. All processes read the same clock.
         #[expect(unsafe_code, reason = "the standard library has no clock that counts sleep")]
         pub(crate) fn now() -> Duration {

@@ -3,6 +3,7 @@
 //! | read in this order | job |
 //! |---|---|
 //! | `storage_fs` | the disk of `storage`, on real files |
+//! | `system` | the calls of the operating system under it, which a simulator replaces |
 //! | `transport` | encrypted connections that carry frames |
 //! | `sql` | SQLite and PostgreSQL |
 //! | `json`, `history` | values as JSON; the recording of histories, and their files |
@@ -27,6 +28,11 @@ pub(crate) mod private_files;
 pub mod sql;
 #[cfg(feature = "fs")]
 pub mod storage_fs;
+#[cfg(all(feature = "fs", not(simulated)))]
+pub(crate) mod system;
+#[cfg(simulated)]
+#[doc(hidden)]
+pub mod system;
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod transport;

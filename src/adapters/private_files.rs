@@ -1,5 +1,6 @@
 //! Creates files and folders that only their owner can access, regardless of the umask. Existing
 //! files and folders keep their mode.
+#![cfg_attr(simulated, allow(dead_code, reason = "simulated files have no modes"))]
 
 #[cfg(feature = "fs")]
 use std::fs::File;

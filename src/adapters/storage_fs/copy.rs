@@ -9,13 +9,13 @@
 //! then copies the folder again, and reports damage only if two copies are equal.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
 use super::{LOCK_FILE, disk_error, is_unused, sorted_names, sync_folder};
+use crate::adapters::system::{self, File};
 use crate::core::storage::{Disk, DiskError, DiskErrorKind, FileRole, IDENTITY, SECTOR_BYTES};
 
 /// Files of a folder, copied into memory. Changes affect only the copy.
@@ -153,7 +153,7 @@ impl LogTail {
 
     /// Reads the current content of the same sectors.
     fn read_from_disk(&self) -> std::io::Result<Vec<u8>> {
-        let mut file = File::open(&self.path)?;
+        let mut file = &File::open(&self.path)?;
         file.seek(SeekFrom::Start(self.offset))?;
         let mut bytes = vec![0; self.bytes.len()];
         file.read_exact(&mut bytes)?;
@@ -176,7 +176,7 @@ fn is_segment(name: &str) -> bool {
 }
 
 fn read_file(path: &Path) -> Result<Bytes, DiskError> {
-    fs::read(path).map(Bytes::from).map_err(|error| disk_error("reading", path, &error))
+    system::read(path).map(Bytes::from).map_err(|error| disk_error("reading", path, &error))
 }
 
 /// Makes the last batch durable, because its writer may not have synced it yet. Otherwise, a crash

@@ -5,9 +5,9 @@
 //! the device and for the length of the file. Where the file system rejects such a write, or needs
 //! larger sectors, the file uses the page cache.
 
-use std::fs::File;
 use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
 
+use crate::adapters::system::File;
 use crate::core::storage::SECTOR_BYTES;
 
 /// Alignment of the memory from which a device reads, in bytes.
@@ -33,7 +33,7 @@ impl DataFile {
 
     /// Writes bytes at an offset. `buffer` is scratch space.
     pub fn write(&mut self, offset: u64, bytes: &[u8], buffer: &mut Vec<u8>) -> io::Result<()> {
-        if let Some(direct) = &mut self.direct
+        if let Some(direct) = &self.direct
             && offset.is_multiple_of(SECTOR_BYTES as u64)
             && bytes.len().is_multiple_of(SECTOR_BYTES)
         {
@@ -42,8 +42,8 @@ impl DataFile {
                 written => return written,
             }
         }
-        self.file.seek(SeekFrom::Start(offset))?;
-        self.file.write_all(bytes)?;
+        (&self.file).seek(SeekFrom::Start(offset))?;
+        (&self.file).write_all(bytes)?;
         self.cached_bytes += bytes.len();
         if self.cached_bytes >= CACHED_BYTES { self.sync() } else { Ok(()) }
     }
@@ -55,7 +55,7 @@ impl DataFile {
 }
 
 fn write_aligned(
-    file: &mut File,
+    mut file: &File,
     offset: u64,
     bytes: &[u8],
     buffer: &mut Vec<u8>,

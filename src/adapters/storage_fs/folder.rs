@@ -3,12 +3,14 @@
 //! On Unix, each change therefore goes through the folder's handle. Windows uses the path, and does
 //! not rename a folder with open files.
 
-use std::fs::{self, File};
+#[cfg(not(simulated))]
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 #[cfg(unix)]
 use crate::adapters::fork::Marked;
+use crate::adapters::system::File;
 
 #[derive(Debug)]
 pub(crate) struct Folder {
@@ -36,6 +38,16 @@ pub(super) enum Found {
     Nothing,
 }
 
+#[cfg(simulated)]
+pub(super) fn look_up(path: &Path, file: &File) -> Found {
+    match File::open(path) {
+        Ok(it) if it.descriptor.inode() == file.descriptor.inode() => Found::Same,
+        Ok(_) => Found::Other,
+        Err(_) => Found::Nothing,
+    }
+}
+
+#[cfg(not(simulated))]
 pub(super) fn look_up(path: &Path, file: &File) -> Found {
     #[cfg(unix)]
     use std::os::unix::fs::MetadataExt as _;
@@ -54,32 +66,62 @@ pub(super) fn look_up(path: &Path, file: &File) -> Found {
 }
 
 #[cfg(unix)]
+impl Folder {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        Ok(Self { path: std::path::absolute(path)?, handle: Marked::open(|| File::open(path))? })
+    }
+
+    /// Returns true if the path still leads to this folder.
+    pub(crate) fn is_in_place(&self) -> bool {
+        look_up(&self.path, &self.handle) == Found::Same
+    }
+
+    /// Locks the folder, if its file system can. Returns false if someone else has the lock.
+    pub(crate) fn try_lock(&self) -> bool {
+        !matches!(self.handle.try_lock(), Err(std::fs::TryLockError::WouldBlock))
+    }
+
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        self.handle.sync_all()
+    }
+}
+
+#[cfg(simulated)]
+impl Folder {
+    pub(crate) fn file(&self, name: &str, opening: Opening) -> io::Result<File> {
+        let folder = &self.handle.descriptor;
+        match (opening, folder.open_at(name)) {
+            (Opening::Direct, _) => return Err(ErrorKind::Unsupported.into()),
+            (Opening::New, _) | (Opening::ExistingOrNew, Err(_)) => {
+                folder.create_at(name, false)?
+            }
+            _ => {}
+        }
+        folder.open_at(name).map(File::new)
+    }
+
+    pub(crate) fn reopen(&self) -> io::Result<File> {
+        Err(ErrorKind::Unsupported.into())
+    }
+
+    pub(crate) fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.handle.descriptor.rename_at(from, to)
+    }
+
+    pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
+        self.handle.descriptor.unlink_at(name)
+    }
+}
+
+#[cfg(all(unix, not(simulated)))]
 #[allow(unsafe_code, reason = "the standard library reaches files only by their paths")]
 mod system {
     use std::ffi::CString;
-    use std::fs::TryLockError;
     use std::os::fd::{AsRawFd as _, FromRawFd as _};
 
-    use super::{File, Folder, Found, Marked, Opening, Path, io, look_up};
+    use super::{File, Folder, Opening, io};
 
     impl Folder {
-        pub(crate) fn open(path: &Path) -> io::Result<Self> {
-            Ok(Self {
-                path: std::path::absolute(path)?,
-                handle: Marked::open(|| File::open(path))?,
-            })
-        }
-
-        /// Returns true if the path still leads to this folder.
-        pub(crate) fn is_in_place(&self) -> bool {
-            look_up(&self.path, &self.handle) == Found::Same
-        }
-
-        /// Locks the folder, if its file system can. Returns false if someone else has the lock.
-        pub(crate) fn try_lock(&self) -> bool {
-            !matches!(self.handle.try_lock(), Err(TryLockError::WouldBlock))
-        }
-
         pub(crate) fn file(&self, name: &str, opening: Opening) -> io::Result<File> {
             let flags = match opening {
                 Opening::Existing => 0,
@@ -122,10 +164,6 @@ mod system {
             // SAFETY: the name is a C string.
             call(|| unsafe { libc::unlinkat(self.handle.as_raw_fd(), name.as_ptr(), 0) }).map(drop)
         }
-
-        pub(crate) fn sync(&self) -> io::Result<()> {
-            self.handle.sync_all()
-        }
     }
 
     /// Returns true if a path is known to lead to an open file.
@@ -133,7 +171,7 @@ mod system {
     /// Once someone has read the times of a file, Linux records the exact time of its next write.
     /// That would slow down each sync, so this function asks only for the file's number.
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    pub(super) fn is_same_without_times(path: &Path, file: &File) -> bool {
+    pub(super) fn is_same_without_times(path: &super::Path, file: &File) -> bool {
         let id = |start: libc::c_int, path: &[u8]| {
             let (path, flags) = (CString::new(path).ok()?, libc::AT_EMPTY_PATH);
             // SAFETY: the path is a C string, and zeros are a valid `statx`.

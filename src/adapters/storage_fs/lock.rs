@@ -10,7 +10,7 @@
 //! A writer has *lost* its folder once the path leads to another folder, to another lock file, or
 //! to no folder. It never gets the folder back, because another writer may have used the path.
 
-use std::fs::{File, TryLockError};
+use std::fs::TryLockError;
 use std::io::{Read, Seek, Write};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use super::folder::{Folder, Found, Opening, look_up};
 use super::{LOCK_FILE, disk_error};
 use crate::adapters::fork::{self, Marked};
+use crate::adapters::system::{self, File};
 use crate::core::storage::{DiskError, DiskErrorKind};
 
 /// Time to wait for a folder that other processes have open.
@@ -102,7 +103,7 @@ impl FolderLock {
         let new = Marked::open(|| locked.folder.file(LOCK_FILE, Opening::New))?;
         // If an older release is faster, the next check finds that the folder is lost.
         new.try_lock()?;
-        crate::adapters::private_files::copy_owner_and_mode(&file, &new);
+        system::copy_owner_and_mode(&file, &new);
         let old = std::mem::replace(&mut *file, new);
         writeln!(&**file, "{}", read_holder(&old))
     }
@@ -172,12 +173,8 @@ pub(crate) fn is_file_locked(path: &Path) -> bool {
     file.is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
-/// Locks a folder. Waits for other processes as long as `patience` allows, or until `gives_up`.
-pub(super) fn acquire(
-    folder: &Path,
-    patience: &Patience,
-    gives_up: &dyn Fn() -> bool,
-) -> Result<LockedFolder, DiskError> {
+/// Locks a folder. Waits for other processes as long as `patience` allows.
+pub(super) fn acquire(folder: &Path, patience: &Patience) -> Result<LockedFolder, DiskError> {
     let path = folder.join(LOCK_FILE);
     let started = Instant::now();
     let mut holder = String::new();
@@ -200,7 +197,7 @@ pub(super) fn acquire(
         // The lock file can briefly name the previous holder, so don't trust it at once.
         let is_held_by_node = holder.ends_with(RUNS_A_NODE) && waited >= NODE_CONFIRMATION_TIME;
 
-        if has_timed_out || (is_held_by_node && !patience.waits_for_nodes) || gives_up() {
+        if has_timed_out || (is_held_by_node && !patience.waits_for_nodes) {
             let what = format!("{} is held by {holder}", path.display());
             return Err(DiskError::new(DiskErrorKind::Locked, what));
         }
@@ -209,7 +206,7 @@ pub(super) fn acquire(
 }
 
 fn write_holder(mut file: &File, suffix: &str) -> std::io::Result<()> {
-    let line = format!("process {}{suffix}\n", std::process::id());
+    let line = format!("process {}{suffix}\n", system::process_id());
     file.rewind()?;
     // Overwriting keeps the file's disk block. A full disk might not provide a new one.
     file.write_all(line.as_bytes())?;

@@ -18,7 +18,6 @@ mod lock;
 mod removal;
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,7 +25,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::adapters::private_files::{copy_owner_and_mode, folder_builder};
+use crate::adapters::system::{self, File, copy_owner_and_mode};
 use crate::core::storage::{Disk, DiskError, DiskErrorKind, SharedDisk};
 
 pub use copy::{FolderCopy, LogEnd, read_folder};
@@ -70,17 +69,8 @@ impl FsDisk {
     /// # Errors
     /// As for [`FsDisk::open`].
     pub fn open_within(folder: &Path, patience: &Patience) -> Result<Self, DiskError> {
-        Self::open_unless(folder, patience, &|| false)
-    }
-
-    /// Opens a folder as [`FsDisk::open_within`] does, but waits no longer once `gives_up` is true.
-    pub(crate) fn open_unless(
-        folder: &Path,
-        patience: &Patience,
-        gives_up: &dyn Fn() -> bool,
-    ) -> Result<Self, DiskError> {
         create_folder(folder)?;
-        let locked = lock::acquire(folder, patience, gives_up)?;
+        let locked = lock::acquire(folder, patience)?;
         Ok(Self { files: BTreeMap::new(), buffer: Vec::new(), locked: Arc::new(locked) })
     }
 
@@ -131,7 +121,7 @@ impl Disk for FsDisk {
 
     fn read(&self, name: &str) -> Result<Bytes, DiskError> {
         let path = self.path(name)?;
-        fs::read(&path).map(Bytes::from).map_err(|error| disk_error("reading", &path, &error))
+        system::read(&path).map(Bytes::from).map_err(|error| disk_error("reading", &path, &error))
     }
 
     fn write(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
@@ -181,11 +171,7 @@ impl SharedDisk for FsDisk {
 }
 
 fn sorted_names(folder: &Path) -> Result<Vec<String>, DiskError> {
-    let failed = |error| disk_error("listing", folder, &error);
-    let mut names = Vec::new();
-    for entry in fs::read_dir(folder).map_err(failed)? {
-        names.push(entry.map_err(failed)?.file_name().to_string_lossy().into_owned());
-    }
+    let mut names = system::names(folder).map_err(|error| disk_error("listing", folder, &error))?;
     names.sort();
     Ok(names)
 }
@@ -193,11 +179,9 @@ fn sorted_names(folder: &Path) -> Result<Vec<String>, DiskError> {
 /// Returns true if a folder does not exist or was never written to.
 #[must_use]
 pub fn is_unused(folder: &Path) -> bool {
-    match fs::read_dir(folder) {
-        // An entry that cannot be listed may belong to a folder in use.
-        Ok(mut entries) => {
-            entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == LOCK_FILE))
-        }
+    match system::names(folder) {
+        Ok(names) => names.iter().all(|name| name == LOCK_FILE),
+        // A folder that cannot be listed may be in use.
         Err(error) => error.kind() == ErrorKind::NotFound,
     }
 }
@@ -214,19 +198,18 @@ pub(crate) fn has_snapshot(folder: &Path) -> bool {
 /// or the folder does not exist.
 #[must_use]
 pub fn write_refusal(folder: &Path) -> Option<std::io::Error> {
-    OpenOptions::new().write(true).open(folder.join(LOCK_FILE)).err().filter(is_refusal)
+    system::open_to_write(&folder.join(LOCK_FILE), false).err().filter(is_refusal)
 }
 
 /// Returns the error that prevents this process from reading a folder or a file in it, or None if
 /// it may read them.
 #[must_use]
 pub fn read_refusal(folder: &Path) -> Option<std::io::Error> {
-    let entries = match fs::read_dir(folder) {
-        Ok(entries) => entries,
+    let names = match system::names(folder) {
+        Ok(names) => names,
         Err(error) => return Some(error).filter(is_refusal),
     };
-    let mut paths =
-        entries.flatten().map(|entry| entry.path()).filter(|path| !path.ends_with(LOCK_FILE));
+    let mut paths = names.iter().filter(|name| *name != LOCK_FILE).map(|name| folder.join(name));
     paths.find_map(|path| File::open(path).err().filter(is_refusal))
 }
 
@@ -238,7 +221,7 @@ pub fn is_refusal(error: &std::io::Error) -> bool {
 
 /// Creates a folder and its missing parents. Each is private and is synced in its parent folder.
 fn create_folder(folder: &Path) -> Result<(), DiskError> {
-    if folder.is_dir() {
+    if system::is_folder(folder) {
         return Ok(());
     }
     let parent = folder.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -247,7 +230,7 @@ fn create_folder(folder: &Path) -> Result<(), DiskError> {
     }
     // A new folder survives a crash only after its parent is synced. Sync the parent even if another
     // process has just created the folder, because that process may not have synced yet.
-    match folder_builder().create(folder) {
+    match system::make_folder(folder) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => {
             Err(disk_error("making", folder, &error))
         }

@@ -5,12 +5,13 @@
 //! can shorten it in small steps. A reader that has the file open sees it shrink;
 //! [`FolderCopy`](super::FolderCopy) notices that its name is gone, and starts again.
 
-use std::fs::{self, File, Metadata};
+use std::fs::{self, Metadata};
 use std::io;
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
 use super::folder::{Folder, Opening};
+use crate::adapters::system::File;
 
 const LARGE_FILE_BYTES: u64 = 32 << 20;
 /// Bytes that are freed in one step.

@@ -43,7 +43,7 @@ pub(crate) async fn connect(
     greeting: &Greeting,
     timeout: Duration,
 ) -> Result<Connection, TransportError> {
-    let stream = system::dial(socket).map_err(|error| TransportError::Unreachable {
+    let stream = system::dial(socket).await.map_err(|error| TransportError::Unreachable {
         address: socket.display().to_string(),
         why: error.to_string(),
     })?;
@@ -147,7 +147,7 @@ mod system {
         connect(path).map_or_else(|error| error.kind() == io::ErrorKind::WouldBlock, |_| true)
     }
 
-    pub(super) fn dial(path: &Path) -> io::Result<TcpStream> {
+    pub(super) async fn dial(path: &Path) -> io::Result<TcpStream> {
         to_stream(connect(path)?)
     }
 
@@ -184,7 +184,36 @@ mod system {
     }
 }
 
-#[cfg(not(all(unix, not(madsim))))]
+#[cfg(simulated)]
+mod system {
+    use tokio::sync::{Mutex, mpsc};
+
+    use super::{Path, TcpStream, io};
+    use crate::adapters::system::current;
+
+    pub(crate) struct Listener(Mutex<mpsc::UnboundedReceiver<TcpStream>>);
+
+    impl Listener {
+        pub(crate) fn bind(path: &Path, _: &Path) -> io::Result<Self> {
+            Ok(Self(current()?.listen(path).into()))
+        }
+
+        pub(crate) async fn accept(&self) -> io::Result<TcpStream> {
+            self.0.lock().await.recv().await.ok_or(io::ErrorKind::NotConnected.into())
+        }
+    }
+
+    pub(crate) fn is_listening(path: &Path) -> bool {
+        current().is_ok_and(|system| system.dial(path).is_ok())
+    }
+
+    pub(super) async fn dial(path: &Path) -> io::Result<TcpStream> {
+        let connection = current()?.dial(path)?;
+        connection.await
+    }
+}
+
+#[cfg(not(any(simulated, all(unix, not(madsim)))))]
 mod system {
     use super::{Path, TcpStream, io};
 
@@ -204,7 +233,7 @@ mod system {
         false
     }
 
-    pub(super) fn dial(_: &Path) -> io::Result<TcpStream> {
+    pub(super) async fn dial(_: &Path) -> io::Result<TcpStream> {
         Err(io::ErrorKind::Unsupported.into())
     }
 }

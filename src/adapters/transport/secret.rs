@@ -6,7 +6,6 @@
 //! Invariant: only [`Secret::to_hex`] returns the secret. `Debug` and errors never contain it.
 
 use std::fmt;
-use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
@@ -92,8 +91,10 @@ impl Secret {
             file: file.to_owned(),
             why: error.to_string(),
         };
-        let opened = File::open(file).map_err(unreadable)?;
-        check_mode(file, &opened.metadata().map_err(unreadable)?)?;
+        let opened = &crate::adapters::system::File::open(file).map_err(unreadable)?;
+        if !cfg!(simulated) {
+            check_mode(file, &opened.metadata().map_err(unreadable)?)?;
+        }
         let mut bytes = Vec::new();
         opened.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(unreadable)?;
         let malformed = SecretError::Malformed { file: Some(file.to_owned()) };

@@ -99,11 +99,15 @@ pub trait NodeObserver: Send + Sync {
 
     /// Returns the time after which the node says goodbye on a new connection of a client, if ever.
     ///
-    /// Real nodes say goodbye only on their Unix socket, which a simulator does not have.
+    /// Real nodes say goodbye only on their Unix socket, which a node without an engine lacks.
     #[doc(hidden)]
     fn goodbye_after(&self) -> Option<Duration> {
         None
     }
+
+    /// Reports a message of another member, before the node handles it.
+    #[doc(hidden)]
+    fn received(&self, _envelope: &raft::Envelope) {}
 
     /// Returns true if the simulated network carries messages to an address, false to drop them.
     fn carries(&self, _address: &str) -> bool {

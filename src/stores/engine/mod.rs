@@ -95,6 +95,13 @@ impl Plimsoll {
         Self::open_as(Role::Keeper, config).await
     }
 
+    /// Opens the engine as the commands `lock` and `node` do.
+    #[cfg(simulated)]
+    #[doc(hidden)]
+    pub async fn open_in_role(role: Role, config: Config) -> Result<Self> {
+        Self::open_as(role, config).await
+    }
+
     pub(crate) async fn open_as(role: Role, config: Config) -> Result<Self> {
         let mut lock_context = LockContext::default();
         if let Some(cluster) = config.cluster() {

@@ -1,19 +1,22 @@
 //! The data folders of a node. One process at a time can open them; any number can read them.
 
-use std::cell::Cell;
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+
 use crate::adapters::fork::Marked;
-use crate::adapters::private_files::{copy_owner_and_mode, file_options, folder_builder};
 use crate::adapters::storage_fs::{self, Folder, FsDisk, LOCK_FILE, Patience};
+use crate::adapters::system::{self, File, copy_owner_and_mode};
 use crate::adapters::transport::local;
 use crate::core::storage::{DiskError, DiskErrorKind, IDENTITY, StorageError};
 use crate::core::supervisor::PATIENCE_MS;
 use crate::core::types::error::{Error, Result};
 use crate::network::node::{Disks, storage_error};
 use crate::stores::config::{ClusterOptions, default_folder};
+
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Data folders of a node: one for the Raft engine, one for the CRDT replicas.
 pub(super) struct NodeFolders<'a> {
@@ -79,7 +82,7 @@ impl<'a> NodeFolders<'a> {
         let has_data =
             storage_fs::has_snapshot(&self.raft_dir) || storage_fs::has_snapshot(&self.crdt_dir);
         let identity = self.raft_dir.join(IDENTITY);
-        if !has_data || identity.try_exists().unwrap_or(true) {
+        if !has_data || system::exists(&identity).unwrap_or(true) {
             return Ok(());
         }
         let message = format!(
@@ -137,14 +140,13 @@ impl<'a> NodeFolders<'a> {
     pub(super) fn claim(&self) -> Option<ServerClaim> {
         // Without a socket, those who leave the folders to the server could not use it.
         local::address_of(&self.socket)?;
-        let (mut options, path) = (file_options(), &self.claim_file);
-        if let (Ok(new), Ok(lock)) = (
-            file_options().write(true).create_new(true).open(path),
-            File::open(self.raft_dir.join(LOCK_FILE)),
-        ) {
+        let path = &self.claim_file;
+        if let (Ok(new), Ok(lock)) =
+            (system::open_to_write(path, true), File::open(self.raft_dir.join(LOCK_FILE)))
+        {
             copy_owner_and_mode(&lock, &new);
         }
-        let file = Marked::open(|| options.write(true).open(path)).ok()?;
+        let file = Marked::open(|| system::open_to_write(path, false)).ok()?;
         file.try_lock().ok().map(|()| ServerClaim { _file: file })
     }
 
@@ -160,7 +162,7 @@ impl<'a> NodeFolders<'a> {
 
     /// Returns true if `plimsoll node` has had the folders last.
     pub(super) fn are_reserved(&self) -> bool {
-        self.claim_file.exists() && self.were_last_hosted()
+        system::exists(&self.claim_file).unwrap_or(false) && self.were_last_hosted()
     }
 
     /// Creates and locks the data folders. The inner error says that another process has them.
@@ -169,26 +171,16 @@ impl<'a> NodeFolders<'a> {
     pub(super) async fn open(&self, waits: bool) -> Result<Result<Disks<FsDisk>>> {
         let is_new = !self.have_data();
 
-        // Each look of another process locks the folder for a moment, and waiting blocks the thread.
-        let patience =
-            Patience { for_each: Duration::from_millis(PATIENCE_MS), waits_for_nodes: !waits };
-        let (raft_dir, crdt_dir) = (self.raft_dir.clone(), self.crdt_dir.clone());
-        let open_task = tokio::task::spawn_blocking(move || {
-            let is_held = Cell::new(false);
-            let gives_up = || {
-                is_held.set(!waits && storage_fs::is_locked(&raft_dir));
-                is_held.get()
-            };
-            let disks = FsDisk::open_unless(&raft_dir, &patience, &gives_up).and_then(|raft| {
-                Ok(Disks { raft, crdt: Some(FsDisk::open_within(&crdt_dir, &patience)?) })
-            });
-            (disks, is_held.get())
-        });
-        let opened = match open_task.await.map_err(|error| Error::internal(error.to_string()))? {
-            (Ok(disks), _) => disks,
-            (Err(error), true) => return Ok(Err(self.diagnose_open_error(error))),
-            (Err(error), false) => return Err(self.diagnose_open_error(error)),
+        let raft = match lock(&self.raft_dir, waits, || self.are_locked()).await? {
+            Ok(raft) => raft,
+            Err(held) if !waits && held.kind == DiskErrorKind::Locked => {
+                return Ok(Err(self.diagnose_open_error(held)));
+            }
+            Err(error) => return Err(self.diagnose_open_error(error)),
         };
+        // The previous node may not have closed its second folder yet.
+        let crdt = lock(&self.crdt_dir, waits, || false).await?;
+        let opened = Disks { raft, crdt: Some(crdt.map_err(|it| self.diagnose_open_error(it))?) };
 
         // Record who owns the folder, so that the node finds its data even if the host is renamed.
         default_folder::write_owner_marker(&self.options.name, self.data_dir(), is_new);
@@ -198,8 +190,9 @@ impl<'a> NodeFolders<'a> {
     /// Converts a failure to open the data folders to an error that names the cause and the fix.
     fn diagnose_open_error(&self, error: DiskError) -> Error {
         // A `DiskError` does not show a missing permission. Repeat the creation of the folder to get the OS error.
-        let creation = folder_builder().recursive(true).create(&self.raft_dir);
-        if let Err(cause) = creation
+        let is_missing = |it: &&Path| !it.as_os_str().is_empty() && !system::is_folder(it);
+        let first_missing = self.raft_dir.ancestors().take_while(is_missing).last();
+        if let Some(Err(cause)) = first_missing.map(system::make_folder)
             && storage_fs::is_refusal(&cause)
         {
             return permission_error(self.data_dir(), "can't be written", &cause);
@@ -241,6 +234,27 @@ impl<'a> NodeFolders<'a> {
 
     fn data_dir(&self) -> &Path {
         &self.options.raft.data_dir
+    }
+}
+
+/// Locks a folder. Tries again until `gives_up`, because each look of another process locks it for a moment.
+async fn lock(
+    folder: &Path,
+    waits: bool,
+    gives_up: impl Fn() -> bool,
+) -> Result<Result<FsDisk, DiskError>> {
+    let (start, longest) = (Instant::now(), Duration::from_millis(PATIENCE_MS));
+    let patience =
+        Patience { for_each: if waits { longest } else { Duration::ZERO }, waits_for_nodes: false };
+    loop {
+        let folder = folder.to_owned();
+        let task = spawn_blocking(move || FsDisk::open_within(&folder, &patience));
+        let result = task.await.map_err(|error| Error::internal(error.to_string()))?;
+        let is_held = result.as_ref().is_err_and(|error| error.kind == DiskErrorKind::Locked);
+        if !is_held || waits || gives_up() || start.elapsed() >= longest {
+            return Ok(result);
+        }
+        sleep(LOCK_RETRY_DELAY).await;
     }
 }
 

@@ -25,7 +25,8 @@ pub(super) fn node_options(
     entries: &[RegistryEntry],
 ) -> Result<NodeOptions> {
     let raft = &options.raft;
-    Ok(NodeOptions {
+    #[cfg_attr(not(simulated), expect(unused_mut))]
+    let mut node = NodeOptions {
         network: network_options(options)?,
         bootstrap_expect: raft.bootstrap_expect.max(1),
         may_found: may_bootstrap_cluster(options),
@@ -38,7 +39,12 @@ pub(super) fn node_options(
         crdt: replica_options(&options.crdt),
         namespaces: replica_kinds_by_keyspace(entries),
         ..NodeOptions::alone(&options.name, Arc::new(RawWallClock))
-    })
+    };
+    #[cfg(simulated)]
+    if let Ok(system) = crate::adapters::system::current() {
+        system.prepare_node(&mut node);
+    }
+    Ok(node)
 }
 
 /// Returns true if the node may create a new cluster, and false if it may only join an existing one.

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use super::watch_cursor::missed_changes_error;
 use crate::core::types::entry::{Change, Shapes, Version};
 use crate::core::types::error::Result;
+use crate::core::types::limits::reaches;
 use crate::core::types::value::{Encoded, Value};
 
 /// Memory from which on a backlog takes no further change, in bytes.
@@ -44,8 +45,8 @@ impl Backlog {
         std::mem::replace(&mut self.has_filled_up, false)
     }
 
-    pub const fn has_room(&self) -> bool {
-        self.bytes < BACKLOG_BYTES_MAX
+    pub fn has_room(&self) -> bool {
+        !reaches!(self.bytes, BACKLOG_BYTES_MAX)
     }
 
     /// Adds a change, or the error that ends the watch and fills the backlog.

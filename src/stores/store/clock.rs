@@ -80,5 +80,8 @@ impl Clock for RawWallClock {
 /// Returns the system time, or 0 if it is before 1970.
 fn system_time() -> UnixMillis {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    #[cfg(simulated)]
+    let since_epoch = crate::adapters::system::current()
+        .map_or(since_epoch, |it| since_epoch + it.wall_clock_lead());
     UnixMillis(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
 }

@@ -467,6 +467,7 @@ impl RunningMember {
     }
 
     fn handle_message(&mut self, envelope: Envelope, now: Now) {
+        self.driver.options.observer().inspect(|observer| observer.received(&envelope));
         if envelope.is_answer() {
             // The answer proves that messages to this member arrive.
             self.dead_connection_detector.record_answer(envelope.from);
