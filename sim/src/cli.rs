@@ -5,7 +5,7 @@
 //!
 //! `simulator` runs both commands with the shared `options`, and sums up their runs in `totals`.
 //! `world` adds what only `cargo sim` has, and `production` what only `cargo madsim` has.
-//! `failure` shrinks, saves and reports a failed run.
+//! `failure` shrinks, saves and reports a failed run, and the `watchdog` one that does not end.
 
 mod failure;
 mod known_bugs;
@@ -16,6 +16,7 @@ pub(crate) mod production;
 mod quote;
 mod simulator;
 mod totals;
+mod watchdog;
 mod world;
 
 pub use world::main;

@@ -12,7 +12,7 @@
 //! A [`scenario`] sets the rates of the faults and the parts of a node that take part. The seed of
 //! a run determines all [`choices`], such as message delays and faults.
 //!
-//! Imports point one way. From the bottom: `names`, `rng`, `packet`; `faults`, `trace`, `coverage`;
+//! Imports point one way. From the bottom: `heap`, `names`, `rng`, `packet`; `faults`, `trace`, `coverage`;
 //! `scenario`, `choices`; `promises`, `report`, `replica_workload`; `world`; `clients`; `runner`,
 //! `production`; `link`, `shrink`; `cli`.
 //!
@@ -35,6 +35,8 @@ pub mod clients;
 pub mod convergence;
 pub mod coverage;
 pub mod faults;
+#[cfg(not(target_family = "wasm"))]
+mod heap;
 mod limits;
 #[doc(hidden)]
 pub mod link;
@@ -55,6 +57,9 @@ mod shrink;
 pub mod trace;
 pub mod world;
 
+#[cfg(not(target_family = "wasm"))]
+#[doc(hidden)]
+pub use heap::CountingAllocator;
 pub use old_names::modules::*;
 
 /// Includes `docs/simulation.md` as documentation, so that its examples run as doctests.

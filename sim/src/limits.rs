@@ -122,6 +122,17 @@ pub(crate) const NODE: &[Limit] = &[
     ("SILENCE_TIMEOUT", &[]),
 ];
 
+/// Limits of the scenario `programs`. None of these values lets an undisturbed call fail.
+#[cfg(madsim)]
+pub(crate) const PROGRAMS: &[Limit] = &[
+    ("BACKLOG_BYTES_MAX", &[500, 2_000]),
+    ("BLOCK_KEYS_MAX", &[2, 4]),
+    ("CLIENT_SESSIONS_MAX", &[6]),
+    ("CLIENT_WATCH_BYTES_MAX", &[2_000]),
+    ("HISTORY_REVISIONS_MAX", &[60, 200]),
+    ("REMOVALS_MAX", &[1, 2]),
+];
+
 /// A limit that must not exceed a fraction of another one: its name, the other one, and the divisor.
 const PROPORTIONS: &[(&str, &str, u64)] = &[
     ("BRANCH_ENTRIES_MIN", "BUCKET_ENTRIES_MAX", 2),

@@ -2,15 +2,8 @@
 
 use std::process::ExitCode;
 
-/// The system's allocator would take a fifth of the time. It stays under madsim, which simulates the
-/// clock and the random numbers that mimalloc reads.
-#[cfg(not(madsim))]
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-#[cfg(madsim)]
-#[global_allocator]
-static ALLOCATOR: plimsoll_sim::production::CountingAllocator =
-    plimsoll_sim::production::CountingAllocator;
+static ALLOCATOR: plimsoll_sim::CountingAllocator = plimsoll_sim::CountingAllocator;
 
 fn main() -> ExitCode {
     match std::env::args().nth(1).as_deref() {

@@ -319,10 +319,15 @@ pub(crate) fn in_new_thread<T: Send>(
         return simulate();
     }
 
+    #[cfg(not(target_family = "wasm"))]
+    let alarm = crate::heap::ALARM.get();
+
     // A new thread has fresh thread-local state, so earlier runs cannot influence this run.
     thread::scope(|scope| {
         let thread =
             thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, move || {
+                #[cfg(not(target_family = "wasm"))]
+                crate::heap::ALARM.set(alarm);
                 // To test the simulator itself, a run can switch on a bug that it should find.
                 enable_deliberate_bug(deliberate_bug);
                 simulate()

@@ -55,7 +55,7 @@ def shrink(simulator, folder, scenario, bug, options):
         assert result.returncode in (0, 1), result.stderr
         return json.loads(result.stdout.splitlines()[0]) if result.returncode else {}
 
-    search = ["--mutant", bug, "--schedules", bug, *([] if scenario == "madsim" else ["--scenario", scenario])]
+    search = ["--mutant", bug, "--schedules", bug, "--scenario", "nodes" if scenario == "madsim" else scenario]
     first = failure(*search, "--seeds", "300", "--jobs", "1", "--no-shrink")
     assert first["faults"] == first["shrunk_faults"], first
     start = time.monotonic()

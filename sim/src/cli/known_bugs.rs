@@ -18,6 +18,7 @@ const FASTEST_SCENARIOS: &[(&str, &str)] = &[
     ("format switches without the learners", "upgrade"),
     ("history is never compacted", "limits"),
     ("lag is never recorded", "sleep"),
+    ("downtime does not count", "outages"),
     ("leader forgets the last log time", "clocks"),
     ("membership change sent before it is durable", "membership"),
     ("new leader forgets the format", "upgrade"),
@@ -160,7 +161,19 @@ pub(super) fn scenario_that_finds_bug_fastest(bug: &str) -> Option<&'static str>
 pub(super) fn all_bugs() -> Vec<&'static str> {
     use plimsoll::mutant::*;
     let replicas = [CRDT, GOSSIP, &[RESUMES_AFTER_DISK_FAILURE]].concat();
-    [RAFT, BOOTSTRAP, STORAGE, MACHINE, CLUSTER, LIMITS, PERSISTENCE, &replicas, LOCK].concat()
+    [
+        RAFT,
+        BOOTSTRAP,
+        STORAGE,
+        MACHINE,
+        CLUSTER,
+        LIMITS,
+        PERSISTENCE,
+        &replicas,
+        LOCK,
+        &["downtime does not count"],
+    ]
+    .concat()
 }
 
 #[cfg(not(deliberate_bugs))]

@@ -21,7 +21,7 @@ pub(super) const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), env!("PLIMSO
 pub(super) struct Options {
     /// Run only the simulation with this seed.
     #[arg(long, conflicts_with = "seeds")]
-    seed: Option<u64>,
+    pub seed: Option<u64>,
     /// Number of seeds to run. The default is 20, 200 with --bug, and 3,000 per bug with --mutants
     /// (cargo madsim: 100 with either).
     #[arg(long)]
@@ -35,6 +35,9 @@ pub(super) struct Options {
     /// Keep running new seeds for this duration, such as 90s, 10m or 2h.
     #[arg(long = "for", value_parser = parse_duration)]
     pub duration: Option<Duration>,
+    /// Report a run that takes longer than this as a failure, and stop.
+    #[arg(long, value_name = "TIME", default_value = "3m", value_parser = parse_duration)]
+    pub timeout: Duration,
     /// Continue after a failure.
     #[arg(long)]
     pub keep_going: bool,

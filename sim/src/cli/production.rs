@@ -18,8 +18,9 @@ use super::totals::Outcome;
 use crate::limits;
 use crate::production::faults::FaultKind;
 use crate::production::replica_checker::ReplicaCounts;
-use crate::production::run::{Report, draw, has_automatic_membership, run};
+use crate::production::run::has_automatic_membership;
 use crate::production::schedule::Schedule;
+use crate::production::{Report, draw, run};
 use crate::promises::Violation;
 use crate::report::text::counted;
 use crate::runner::{self, REPEATABLE, RunOptions};
@@ -42,17 +43,38 @@ const SEEDS_TO_COVER_ALL_FAULTS: u64 = 40;
 /// Number of seeds from which some leader must demote a voter, even without `--coverage`.
 const SEEDS_TO_COVER_DEMOTION: u64 = 60;
 
-/// Runs production nodes in simulated processes, with every fault there is
+/// Runs production nodes, and programs that embed them, in simulated processes with every fault there is
 #[derive(Debug, Parser)]
 #[command(mut_arg("list", |flag| flag.requires("mutants").help("With --mutants: list the deliberate bugs")))]
 #[command(mut_arg("mutants", |flag| flag.conflicts_with("seed")))]
 struct Args {
     #[command(flatten)]
     options: Options,
+    /// Run only bare nodes with their clients, or only programs that embed the engine. By default
+    /// they take turns, and --seed runs nodes.
+    #[arg(long, value_parser = ["nodes", "programs"], conflicts_with = "replay")]
+    scenario: Option<String>,
+}
+
+impl Args {
+    fn has_scenario(&self, has_programs: bool) -> bool {
+        match &self.scenario {
+            Some(name) => has_programs == (name == "programs"),
+            None => !has_programs || self.options.seed.is_none(),
+        }
+    }
+
+    fn jobs(&self) -> impl Iterator<Item = Schedule> + Send {
+        let of_seed = |seed| {
+            [false, true].map(|has_programs| Schedule { has_programs, ..Schedule::of_seed(seed) })
+        };
+        self.options.all_seeds().flat_map(of_seed).filter(|job| self.has_scenario(job.has_programs))
+    }
 }
 
 #[derive(Default)]
 struct Coverage {
+    runs_of_programs: u64,
     faults: BTreeMap<FaultKind, u64>,
     replicas: ReplicaCounts,
     demoted_voters: u64,
@@ -70,20 +92,24 @@ pub fn main(arguments: impl Iterator<Item = String>) -> ExitCode {
             return judge(&args, || Verdict { is_replay: true, ..run_jobs(&args, job) });
         }
         if !options.mutants {
-            let jobs =
-                (1..=options.runs_max(Args::KIND)).zip(options.all_seeds().map(Schedule::of_seed));
+            let jobs = (1..=options.runs_max(Args::KIND)).zip(args.jobs());
             return judge(&args, || run_jobs(&args, jobs));
         }
         #[cfg(deliberate_bugs)]
-        let bugs = &[plimsoll::mutant::NODE, plimsoll::mutant::REPLICAS, MEMBERSHIP_BUGS].concat();
+        let (mut bugs, of_programs) = {
+            use plimsoll::mutant::{NODE, PROGRAMS, REPLICAS};
+            ([NODE, REPLICAS, MEMBERSHIP_BUGS, PROGRAMS].concat(), PROGRAMS)
+        };
         #[cfg(not(deliberate_bugs))]
-        let bugs = &[];
-        Ok(search_for_bugs(&args, bugs, |bug| {
+        let (mut bugs, of_programs): (_, &[&str]) = (Vec::new(), &[]);
+        bugs.retain(|bug| args.has_scenario(of_programs.contains(bug)));
+        Ok(search_for_bugs(&args, &bugs, |bug| {
             // Only some seeds let the leader change the membership, and so run a bug in that code.
-            let runs_bug = move |seed: &u64| {
-                !MEMBERSHIP_BUGS.contains(&bug) || has_automatic_membership(*seed)
+            let runs_bug = move |job: &Schedule| {
+                job.has_programs == of_programs.contains(&bug)
+                    && (!MEMBERSHIP_BUGS.contains(&bug) || has_automatic_membership(job.seed))
             };
-            (options.all_seeds().filter(runs_bug).map(Schedule::of_seed), "")
+            (args.jobs().filter(runs_bug), "")
         }))
     })
 }
@@ -106,7 +132,19 @@ impl Simulator for Args {
 
     fn name(job: &Schedule) -> String {
         let replay = if job.faults.is_some() { "the schedule of " } else { "" };
-        format!("{replay}seed {} of madsim", job.seed)
+        format!(
+            "{replay}seed {} of {}",
+            job.seed,
+            if job.has_programs { "programs" } else { "madsim" }
+        )
+    }
+
+    fn arguments(&self, job: &Schedule) -> String {
+        match job.faults {
+            Some(_) => self.options.replay_argument(),
+            None if job.has_programs => format!("--seed {} --scenario programs", job.seed),
+            None => format!("--seed {}", job.seed),
+        }
     }
 
     fn run(job: &Schedule, options: &RunOptions) -> Report {
@@ -129,7 +167,7 @@ impl Simulator for Args {
             report.fault_counts.is_empty()
                 || summary.operations == 0
                 || summary.definite * 2 < summary.operations
-                || report.replica_counts.tests_too_little()
+                || (!report.schedule.has_programs && report.replica_counts.tests_too_little())
         });
         Outcome {
             result: &report.result,
@@ -153,15 +191,13 @@ impl Simulator for Args {
             (page.invariant, page.details) =
                 (Some((name.to_string(), sentence.to_string())), details.clone());
         }
-        let (suffix, arguments) = match job.faults {
-            Some(_) => ("-replayed", self.options.replay_argument()),
-            None => ("", format!("--seed {}", job.seed)),
-        };
+        let suffix = if job.faults.is_some() { "-replayed" } else { "" };
+        let stem = if job.has_programs { "programs" } else { "madsim" };
         let size = format!("{}.", counted(schedule.fault_count() as u64, "fault"));
         Drawing {
             name: Self::name(job),
-            file_stem: format!("madsim-{}{suffix}", job.seed),
-            arguments,
+            file_stem: format!("{stem}-{}{suffix}", job.seed),
+            arguments: self.arguments(job),
             violation,
             step: report.steps,
             faults: report.schedule.fault_count(),
@@ -175,6 +211,7 @@ impl Simulator for Args {
         for (kind, count) in &report.fault_counts {
             *coverage.faults.entry(*kind).or_default() += count;
         }
+        coverage.runs_of_programs += u64::from(report.schedule.has_programs);
         coverage.replicas.add(&report.replica_counts);
         coverage.demoted_voters += report.demoted_voters;
         limits::add(&mut coverage.crossed_limits, &report.crossed_limits);
@@ -182,9 +219,17 @@ impl Simulator for Args {
 
     fn print_coverage(&self, coverage: &Coverage, runs: u64) -> Vec<String> {
         let count = |kind| coverage.faults.get(&kind).copied().unwrap_or(0);
-        let counts = FaultKind::all().map(|kind| format!("{} {}", kind.as_str(), count(kind)));
+        let kinds = FaultKind::all().filter(|kind| {
+            [false, true]
+                .into_iter()
+                .any(|it| self.has_scenario(it) && FaultKind::of_scenario(it).any(|it| it == *kind))
+        });
+        let runs_of_nodes = runs - coverage.runs_of_programs;
+        let counts = kinds.map(|kind| format!("{} {}", kind.as_str(), count(kind)));
         if !self.options.json {
             println!("faults: {}", counts.collect::<Vec<_>>().join(", "));
+        }
+        if !self.options.json && runs_of_nodes > 0 {
             println!("replicas: {}", coverage.replicas);
             println!("voters made learners by leaders: {}", coverage.demoted_voters);
         }
@@ -193,16 +238,20 @@ impl Simulator for Args {
         if runs == 0 {
             gaps.push("no seed was run".to_owned());
         }
-        if self.options.coverage {
+        if self.options.coverage && runs_of_nodes > 0 {
             println!("limits: {}", limits::list(&coverage.crossed_limits));
             let missing = limits::never_crossed(limits::NODE, &coverage.crossed_limits);
             gaps.extend(missing.iter().map(|limit| format!("never reached: {limit}")));
         }
         // A few seeds may miss a rare fault by chance.
-        let is_expected_after = |seeds| self.options.coverage || runs >= seeds;
-        let missing = FaultKind::all().filter(|kind| count(*kind) == 0);
+        let is_enough = |runs, seeds| runs >= if self.options.coverage { 1 } else { seeds };
+        let is_expected_after = |seeds| is_enough(runs_of_nodes, seeds);
+        let expected = [(false, runs_of_nodes), (true, coverage.runs_of_programs)].into_iter();
+        let expected = expected.filter(|(_, runs)| is_enough(*runs, SEEDS_TO_COVER_ALL_FAULTS));
+        let missing =
+            expected.flat_map(|it| FaultKind::of_scenario(it.0)).filter(|kind| count(*kind) == 0);
         let missing: Vec<_> = missing.map(FaultKind::as_str).collect();
-        if is_expected_after(SEEDS_TO_COVER_ALL_FAULTS) && !missing.is_empty() {
+        if !missing.is_empty() {
             gaps.push(format!("faults that never fired: {}", missing.join(", ")));
         }
         if is_expected_after(SEEDS_TO_COVER_ALL_FAULTS) && !coverage.replicas.has_full_coverage() {

@@ -10,13 +10,14 @@ use std::str::FromStr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::failure::Drawing;
 use super::known_bugs::InvisibleBug;
 use super::options::{Options, VERSION};
 use super::own_bug::{self, Catch, EXIT_CANNOT_START, SimulatorKind, Verdict};
 use super::totals::{Outcome, Totals};
+use super::watchdog::watched;
 use crate::runner::{self, RunOptions};
 
 /// The parts in which `cargo sim` and `cargo madsim` differ. Their arguments implement it.
@@ -33,6 +34,8 @@ pub(super) trait Simulator: Sync {
     fn options(&self) -> &Options;
     /// Returns the name of a run in reports, such as `seed 7 of elections`.
     fn name(job: &Self::Job) -> String;
+    /// Returns the arguments that repeat a run.
+    fn arguments(&self, job: &Self::Job) -> String;
     fn run(job: &Self::Job, options: &RunOptions) -> Self::Report;
     fn outcome(report: &Self::Report) -> Outcome<'_>;
     /// Shrinks a run if it has failed, and draws it.
@@ -112,13 +115,20 @@ pub(super) fn run_jobs<S: Simulator>(
     let jobs = jobs.take_while(|_| options.duration.is_none_or(|limit| start.elapsed() < limit));
     let sums = Mutex::new((Totals::new(S::KIND), S::Coverage::default()));
     in_parallel(options.thread_count(), jobs, |(number, job)| {
-        let report = S::run(&job, &run_options);
+        let label = || label(simulator, &job, &options.bug_argument());
+        let report = watched(options, label(), Duration::ZERO, || S::run(&job, &run_options));
         let (totals, coverage) = &mut *sums.lock().expect("no worker panics");
         // Without --keep-going, only the first thread that fails prints its report.
         if !is_over(totals) {
             show_progress("");
             if S::outcome(&report).result.is_err() || options.draws_any_run() {
-                totals.lacks_page |= !simulator.draw(&job, &report).publish(S::KIND, options);
+                let (name, command) = label();
+                let label =
+                    (format!("{name}, or a smaller form of it"), format!("{command} --no-shrink"));
+                let time =
+                    options.shrink_time().unwrap_or_default().saturating_add(options.timeout);
+                let drawing = watched(options, label, time, || simulator.draw(&job, &report));
+                totals.lacks_page |= !drawing.publish(S::KIND, options);
             }
             simulator.print_run(&S::name(&job), &report);
             totals.add(number, &S::name(&job), &S::outcome(&report));
@@ -130,6 +140,11 @@ pub(super) fn run_jobs<S: Simulator>(
     show_progress("");
     let (totals, coverage) = sums.into_inner().expect("no worker panics");
     summarize(simulator, &totals, &coverage, start)
+}
+
+/// Returns the name of a run, and the command that repeats it.
+fn label<S: Simulator>(simulator: &S, job: &S::Job, bug_argument: &str) -> (String, String) {
+    (S::name(job), format!("{} {}{bug_argument}", S::KIND.command(), simulator.arguments(job)))
 }
 
 /// Prints the summary. The command fails if a run has failed, or if the runs have tested too little.
@@ -202,7 +217,8 @@ fn first_catch<S: Simulator>(
         RunOptions { mutant: Some(bug.to_owned()), is_repeated: false, ..options.run_options() };
     let catches = Mutex::new(Vec::new());
     let passes = |(runs, job)| {
-        let report = S::run(&job, &with_bug);
+        let label = label(simulator, &job, &format!(" --mutant {bug:?}"));
+        let report = watched(options, label, Duration::ZERO, || S::run(&job, &with_bug));
         let Err(violation) = S::outcome(&report).result else { return true };
         // A run that also fails without the bug shows nothing about the bug.
         let control = S::run(&job, &RunOptions::default());

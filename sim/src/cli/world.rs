@@ -108,6 +108,14 @@ impl Simulator for Args {
         }
     }
 
+    fn arguments(&self, job: &Job) -> String {
+        let Job::Seed { scenario, seed, nodes } = job else {
+            return self.options.replay_argument();
+        };
+        let nodes = nodes.map_or(String::new(), |nodes| format!(" --nodes {nodes}"));
+        format!("--seed {seed} --scenario {}{nodes}", scenario.name)
+    }
+
     fn run(job: &Job, options: &RunOptions) -> Report {
         runner::run(job, options)
     }
@@ -124,15 +132,12 @@ impl Simulator for Args {
     }
 
     fn draw(&self, job: &Job, report: &Report) -> Drawing {
-        let (file_stem, arguments) = match job {
-            Job::Seed { scenario: Scenario { name, .. }, seed, nodes } => {
-                let nodes = nodes.map_or(String::new(), |nodes| format!(" --nodes {nodes}"));
-                (format!("{name}-{seed}"), format!("--seed {seed} --scenario {name}{nodes}"))
-            }
+        let file_stem = match job {
+            Job::Seed { scenario, seed, .. } => format!("{}-{seed}", scenario.name),
             Job::Schedule(schedule) => {
                 // The name comes from a file, and must not lead out of the folder.
                 let name = schedule.plan.scenario.replace(|it: char| !it.is_alphanumeric(), "-");
-                (format!("{name}-replayed"), self.options.replay_argument())
+                format!("{name}-replayed")
             }
         };
         let violation = report.result.clone().err();
@@ -150,7 +155,7 @@ impl Simulator for Args {
         Drawing {
             name: Self::name(job),
             file_stem,
-            arguments,
+            arguments: self.arguments(job),
             violation,
             step: report.steps,
             faults: report.schedule.fault_count(),

@@ -418,7 +418,7 @@ impl Workload for Clients {
         // Operations with a definite result count as verified, unless the check proved nothing.
         let verified_count = match verdict {
             HistoryVerdict::Linearizable => self.succeeded_or_failed_count,
-            HistoryVerdict::NothingSucceeded => 0,
+            HistoryVerdict::NothingSucceeded | HistoryVerdict::Undecided => 0,
         };
         Ok(Summary { operations: self.history.call_count() as u64, definite: verified_count })
     }

@@ -73,6 +73,13 @@ impl RemoteOperation {
 }
 
 impl Clients {
+    /// Creates clients that learn no log positions. The check of their history searches for an order.
+    pub(crate) fn without_log_positions(plan: &Plan) -> Self {
+        let mut clients = Self::new(plan);
+        clients.history.lacks_log_positions = true;
+        clients
+    }
+
     /// Marks clients as remote, so that they send their requests over the simulated network.
     ///
     /// Returns the watches of these clients, which the caller must start.

@@ -10,9 +10,11 @@ use std::collections::BTreeMap;
 use plimsoll::check::history::{
     Call, CallResult, Delivery, History, LogPosition, Maintenance, Request, ReturnValue,
 };
+use plimsoll::check::search::{self, SearchResult};
 use plimsoll::check::verdict::{self, Verdict};
 use plimsoll::check::violation::Violation;
 use plimsoll::check::zones;
+use plimsoll::entry::Version;
 use plimsoll::explain::{Contradiction, with_guilty_writes};
 use plimsoll::history::recorder::{Execution, Recorder};
 use plimsoll::keyspace::Keyspace;
@@ -42,6 +44,7 @@ pub(super) struct ClientHistory {
     attempts_by_operation: BTreeMap<u32, Vec<RequestId>>,
     /// First watch id that is not in use yet.
     next_watch_id: u64,
+    pub lacks_log_positions: bool,
 }
 
 /// Result of a linearizability check that has found no violation.
@@ -50,6 +53,8 @@ pub(super) enum HistoryVerdict {
     Linearizable,
     /// The cluster never served a request, so the check proves nothing.
     NothingSucceeded,
+    /// The search for an order has reached its limit.
+    Undecided,
 }
 
 /// Purpose of a client's request: to read or write, to open a session, or to start a watch.
@@ -209,8 +214,22 @@ impl ClientHistory {
     /// Fails if they are not. The error text explains the violation and lists the conflicting
     /// operations.
     pub fn check(&self) -> Result<HistoryVerdict, String> {
-        check_linearizable(&self.recorder.history)
-            .map_err(|violation| self.describe_violation(violation))
+        self.judge(&self.recorder.history).map_err(|violation| self.describe_violation(violation))
+    }
+
+    fn judge(&self, history: &History) -> Result<HistoryVerdict, Violation> {
+        if !(cfg!(madsim) && self.lacks_log_positions) {
+            return check_linearizable(history);
+        }
+        zones::check(history)?;
+        match search::check(history) {
+            SearchResult::Linearizable if history.is_empty() => {
+                Ok(HistoryVerdict::NothingSucceeded)
+            }
+            SearchResult::Linearizable => Ok(HistoryVerdict::Linearizable),
+            SearchResult::Violated(violation) => Err(violation),
+            SearchResult::Undecided(_) => Ok(HistoryVerdict::Undecided),
+        }
     }
 
     /// Describes a violation of linearizability for the failure report.
@@ -218,7 +237,7 @@ impl ClientHistory {
         // The violation refers to internal event numbers. Repeat the check on a copy with simulated
         // times and request ids, so that the text matches the trace.
         let history = self.history_for_report();
-        let violation = check_linearizable(&history).err().unwrap_or(violation);
+        let violation = self.judge(&history).err().unwrap_or(violation);
         let violation = with_guilty_writes(&violation, &history);
         let mut text = self.reword_explanation(&violation.explanation);
         for call in &violation.calls {
@@ -230,7 +249,7 @@ impl ClientHistory {
     /// Returns the calls that contradict each other, or None if no call takes part in a violation.
     pub fn contradiction(&self) -> Option<Contradiction> {
         let history = self.history_for_report();
-        let violation = check_linearizable(&history).err()?;
+        let violation = self.judge(&history).err()?;
         let Violation { explanation, calls } = with_guilty_writes(&violation, &history);
         let describe = |call: &Call| self.describe_call(call).lines().take(1).collect();
         let time = |timestamp_ns| Seconds(timestamp_ns / 1_000).to_string();
@@ -423,6 +442,15 @@ impl ClientHistory {
         let history = &self.recorder.history;
         let call_positions = history.calls.iter().filter_map(log_position_of_call);
         let maintenance_positions = history.upkeep.iter().map(log_position_of_maintenance);
+
+        if self.lacks_log_positions {
+            let first = history.calls.iter().find_map(Call::created_version);
+            return if let Some(Version::Numbered { epoch, .. }) = first {
+                vec![epoch]
+            } else {
+                Vec::new()
+            };
+        }
 
         let mut epochs = Vec::new();
         for log_position in call_positions.chain(maintenance_positions) {

@@ -5,14 +5,16 @@
 //! available after a panic has shut down the simulated runtime, and the failure report shows those
 //! that matter.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
+use plimsoll::raft::{Envelope, RaftId};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::runtime::{now, now_us};
 use crate::report::recording::{Recording, State};
 use crate::report::timeline::Event;
-use crate::trace::{Filter, Importance, SimTime, event_line};
+use crate::trace::{Filter, Importance, RaftMessage, Received, SimTime, event_line};
 
 /// Log of the events of a run, oldest first.
 pub(super) struct EventLog {
@@ -20,6 +22,7 @@ pub(super) struct EventLog {
     hash: Xxh3,
     /// The events themselves, if the run is drawn.
     pub recording: Option<Recording>,
+    hosts: BTreeMap<RaftId, u8>,
     last_time: SimTime,
     /// Number of the latest event, or 0 before the first event.
     last_step: u64,
@@ -49,10 +52,16 @@ impl EventLog {
         Self {
             hash: Xxh3::new(),
             recording: None,
+            hosts: BTreeMap::new(),
             last_time: SimTime::default(),
             last_step: 0,
             trace_filter,
         }
+    }
+
+    /// Creates the log of a run that is drawn.
+    pub fn recorded() -> Self {
+        Self { recording: Some(Recording::default()), ..Self::new(None) }
     }
 
     /// Adds an event that happens now. `node` is the node that it concerns, or None.
@@ -84,6 +93,23 @@ impl EventLog {
             let position = recording.push(event, "has a new status".to_owned(), None, None);
             recording.add_changes(position, changes);
         }
+    }
+
+    /// Records the arrival of a message of Raft if the run is drawn. This is no step either.
+    pub fn observe_message(&mut self, node: u8, envelope: &Envelope) {
+        let time = self.step_and_time();
+        let Some(recording) = &mut self.recording else { return };
+        // The ids are random. A node is known from the first message that it receives.
+        self.hosts.insert(envelope.to, node);
+        let (sender, mut message) =
+            (self.hosts.get(&envelope.from).copied(), RaftMessage::from_envelope(envelope));
+        let kind = if message.is_routine() { EventKind::Routine } else { EventKind::Normal };
+        message.from = sender.unwrap_or_default();
+        let text = match sender {
+            Some(_) => format!("receives {}", Received(&message)),
+            None => format!("receives {} from a new member", message.kind),
+        };
+        recording.push(event_metadata(time, Some(node), kind), text, sender, None);
     }
 
     /// Adds an event that happens now at a client, and so concerns no particular node.

@@ -108,12 +108,48 @@ fault_kinds! {
     ClockSetBack, report_name: "set-back", chance_ppm_per_100_ms: 8_000;
     /// The leader transfers leadership to another node.
     TransferLeadership, report_name: "transfer", chance_ppm_per_100_ms: 10_000;
+    /// All computers sleep: their timers stand still, and their clocks go on.
+    Sleep, report_name: "sleep", chance_ppm_per_100_ms: 0;
+    /// Each change of a disk fails for a while.
+    DiskError, report_name: "disk-error", chance_ppm_per_100_ms: 0;
+    /// Someone removes the lock file of a data folder.
+    RemoveLockFile, report_name: "remove-lock", chance_ppm_per_100_ms: 0;
+    /// The open connections of the remote programs never carry anything again, but stay open.
+    SilenceConnections, report_name: "silence", chance_ppm_per_100_ms: 0;
+}
+
+/// The rates of the scenario `programs`. It alone has the faults whose rate above is 0.
+const PROGRAM_RATES: &[(FaultKind, u32)] = &[
+    (FaultKind::KillProcess, 12_000),
+    (FaultKind::CloseNode, 12_000),
+    (FaultKind::Pause, 6_000),
+    (FaultKind::Sleep, 3_000),
+    (FaultKind::Crash, 2_000),
+    (FaultKind::CrashInRaftWrite, 2_000),
+    (FaultKind::RaftSyncError, 2_000),
+    (FaultKind::DiskError, 2_000),
+    (FaultKind::FullDisk, 3_000),
+    (FaultKind::SlowDisk, 3_000),
+    (FaultKind::RemoveLockFile, 1_500),
+    (FaultKind::Partition, 5_000),
+    (FaultKind::CutConnections, 5_000),
+    (FaultKind::SilenceConnections, 3_000),
+];
+
+fn usual_rates(has_programs: bool) -> Vec<(FaultKind, u32)> {
+    let rates = if has_programs { PROGRAM_RATES } else { USUAL_RATES };
+    rates.iter().copied().filter(|(_, rate)| *rate > 0).collect()
 }
 
 impl FaultKind {
     /// Returns all kinds of faults that the simulator injects.
     pub fn all() -> impl Iterator<Item = Self> {
         USUAL_RATES.iter().map(|(kind, _)| *kind)
+    }
+
+    /// Returns the kinds of one of the two scenarios.
+    pub fn of_scenario(has_programs: bool) -> impl Iterator<Item = Self> {
+        usual_rates(has_programs).into_iter().map(|(kind, _)| kind)
     }
 }
 
@@ -127,7 +163,11 @@ impl FaultRates {
     ///
     /// Each chosen kind gets 30 % to 200 % of its usual rate.
     pub fn draw(rng: &mut Rng) -> Self {
-        Self(draw_rates(USUAL_RATES, rng))
+        Self(draw_rates(&usual_rates(false), rng))
+    }
+
+    pub fn draw_for_programs(rng: &mut Rng) -> Self {
+        Self(draw_rates(PROGRAM_RATES, rng))
     }
 
     /// Chooses at random the faults that begin in the next 100 ms of simulated time.

@@ -7,7 +7,9 @@
 //! `plimsoll::client::Client`, with its sessions and watches, over the network.
 //!
 //! Each module imports only those that come after it in this list:
-//! - `run` simulates one seed, from the start of the cluster to the final checks.
+//! - `programs` is the scenario of that name, in which processes embed the engine.
+//! - `run` simulates one seed of the scenario `nodes`, from the start of the cluster to the final
+//!   checks. Both end in a `report`.
 //! - `replica_clients` and `replica_calls` carry the operations of [`crate::replica_workload`] to
 //!   the CRDT replicas.
 //! - `remote_clients` use the shipped client.
@@ -20,7 +22,7 @@
 //! - `hosts` are the simulated computers, each with a `disk` and a `clock`.
 //! - `schedule` holds the faults of one run.
 //! - `faults` lists the kinds of faults and their rates, and `membership` the rules for voters.
-//! - `runtime` creates processes and tells the simulated time, and `heap` counts the memory.
+//! - `runtime` creates processes and tells the simulated time.
 //! - `proxy` forwards the connections between hosts and from clients to hosts.
 //!
 //! Each source of randomness mixes a *salt* of its own into the seed, so that its choices do not
@@ -36,22 +38,46 @@ mod disk;
 mod durability;
 mod event_log;
 pub(crate) mod faults;
-mod heap;
 mod hosts;
 mod lifecycle;
 mod membership;
 mod observer;
+mod programs;
 mod proxy;
 mod remote_clients;
 mod replica_calls;
 pub(crate) mod replica_checker;
 mod replica_checks;
 mod replica_clients;
+mod report;
 pub(crate) mod run;
 mod runtime;
 pub(crate) mod schedule;
 mod state;
 
-pub use crate::old_names::production_cli as cli;
 #[doc(hidden)]
-pub use heap::CountingAllocator;
+pub use crate::heap::CountingAllocator;
+pub use crate::old_names::production_cli as cli;
+pub(crate) use report::Report;
+
+use event_log::EventLog;
+use schedule::Schedule;
+
+/// Runs one simulation from its seed or its recorded faults.
+///
+/// Call this from a new thread, so that no thread-local state of an earlier run affects the result.
+pub(crate) fn run(schedule: &Schedule, trace_filter: Option<crate::trace::Filter>) -> Report {
+    run_scenario(schedule, EventLog::new(trace_filter))
+}
+
+/// Like [`run()`], but returns the page of the run.
+pub(crate) fn draw(schedule: &Schedule) -> plimsoll::explain::Page {
+    run_scenario(schedule, EventLog::recorded()).page.unwrap_or_default()
+}
+
+fn run_scenario(schedule: &Schedule, event_log: EventLog) -> Report {
+    match schedule.has_programs {
+        true => programs::run(schedule, event_log),
+        false => run::run(schedule, event_log, |_| {}),
+    }
+}

@@ -9,7 +9,7 @@ use plimsoll::crdt::{MemberId, MemberList, Replica, WriteResult};
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::QualifiedKey;
 use plimsoll::node::NodeObserver;
-use plimsoll::raft::{AppliedCommand, StateChange};
+use plimsoll::raft::{AppliedCommand, Envelope, StateChange};
 use plimsoll::value::Encoded;
 
 use super::durability::DURABILITY_CHECK_PERIOD;
@@ -63,6 +63,10 @@ impl NodeObserver for HostObserver {
         replicas: &BTreeMap<ReplicaKind, Replica>,
     ) {
         self.shared.lock().check_replicas(self.host_index, member, list, replicas);
+    }
+
+    fn received(&self, envelope: &Envelope) {
+        self.shared.lock().event_log.observe_message(self.host_index, envelope);
     }
 
     fn goodbye_after(&self) -> Option<Duration> {

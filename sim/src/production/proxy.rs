@@ -5,10 +5,11 @@
 //! clients. After a move, the old address accepts no connections.
 //!
 //! A *link* carries all traffic from one host or client to another, over any number of connections.
-//! The proxy injects three faults:
+//! The proxy injects four faults:
 //! - It *blocks* a link: the bytes wait and arrive later, as in a network that loses packets for a
 //!   while.
 //! - It *cuts* a link: all its connections close.
+//! - It *silences* connections: they stay open, and never carry anything again.
 //! - It *truncates* a connection: the connection closes after a number of bytes, possibly in the
 //!   middle of a message.
 //!
@@ -104,6 +105,10 @@ struct ProxyState {
     connection_count: u64,
     /// Id of the newest connection that each host or client has opened.
     last_connections: BTreeMap<Endpoint, u64>,
+    /// Number of times that the connections which an endpoint has opened were silenced.
+    silence_counts: BTreeMap<Endpoint, u64>,
+    /// Address of the process that has the ports of a host, if several run there.
+    redirections: BTreeMap<Endpoint, IpAddr>,
 }
 
 /// Injected fault that lets `remaining_bytes` more bytes pass over a network link, and then closes
@@ -128,6 +133,15 @@ impl Proxy {
             *self.lock().cut_counts.entry(link).or_default() += 1;
         }
         self.0.faults_changed.notify_waiters();
+    }
+
+    pub fn silence(&self, endpoint: Endpoint) {
+        *self.lock().silence_counts.entry(endpoint).or_default() += 1;
+        self.0.faults_changed.notify_waiters();
+    }
+
+    pub fn redirect(&self, host: Endpoint, ip: IpAddr) {
+        self.lock().redirections.insert(host, ip);
     }
 
     /// Injects a fault that lets only `bytes` more bytes pass over a network link. The proxy closes
@@ -194,27 +208,33 @@ impl Proxy {
     /// it.
     ///
     /// `link` leads from the side that opened the connection to the host that receives it.
-    async fn forward_connection(self, incoming: TcpStream, link: Link, host_address: SocketAddr) {
-        let Ok(outgoing) = TcpStream::connect(host_address).await else { return };
-        let (incoming_reader, incoming_writer) = split(incoming);
-        let (outgoing_reader, outgoing_writer) = split(outgoing);
+    async fn forward_connection(
+        self,
+        mut incoming: TcpStream,
+        link: Link,
+        host_address: SocketAddr,
+    ) {
+        let ip = self.lock().redirections.get(&link.to).copied().unwrap_or(host_address.ip());
+        let Ok(mut outgoing) = TcpStream::connect((ip, host_address.port())).await else { return };
+        let (incoming_reader, incoming_writer) = split(&mut incoming);
+        let (outgoing_reader, outgoing_writer) = split(&mut outgoing);
 
         // As soon as one branch ends, both streams are dropped and so closed.
         tokio::select! {
             biased;
-            () = self.wait_until_cut(link) => {}
+            () = self.wait_for_next(|it| it.cut_counts.get(&link).copied()) => {}
+            () = self.wait_for_next(|it| it.silence_counts.get(&link.from).copied()) => {
+                std::future::pending().await
+            }
             () = self.forward_bytes(incoming_reader, outgoing_writer, link) => {}
             () = self.forward_bytes(outgoing_reader, incoming_writer, link.reversed()) => {}
         }
     }
 
-    /// Waits until an injected fault cuts this network link, which closes its connections.
-    async fn wait_until_cut(&self, link: Link) {
-        // A cut is an injected fault that closes the open connections of some links. Earlier cuts
-        // don't affect a new connection, so we watch for the number of cuts to grow.
-        let cut_count = || self.lock().cut_counts.get(&link).copied();
-        let initial_count = cut_count();
-        while cut_count() == initial_count {
+    /// Waits until a count of faults grows. Earlier faults don't affect a new connection.
+    async fn wait_for_next(&self, count: impl Fn(&ProxyState) -> Option<u64>) {
+        let initial_count = count(&self.lock());
+        while count(&self.lock()) == initial_count {
             self.wait_for_fault_change().await;
         }
     }

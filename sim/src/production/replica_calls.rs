@@ -43,6 +43,7 @@ pub(super) struct ReplicaCall {
 
 /// How a client reaches a replica: within the node's process, or over the network.
 #[derive(Clone)]
+#[expect(clippy::large_enum_variant, reason = "a run has few clients")]
 pub(super) enum Route {
     /// The client runs inside the process of the node with this index, and calls the node directly.
     Local { host_index: u8 },

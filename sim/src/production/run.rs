@@ -26,7 +26,7 @@ use plimsoll::protocol::{MemberStatus, Phase};
 use plimsoll::raft::Role;
 
 use super::crash::DataLoss;
-use super::event_log::EventKind;
+use super::event_log::{EventKind, EventLog};
 use super::faults::{FaultKind, FaultRates};
 use super::hosts::{Host, HostRole, ProcessState};
 use super::membership::MembershipRules;
@@ -41,7 +41,6 @@ use crate::promises::Violation;
 use crate::report::recording::raft_state;
 use crate::rng::Rng;
 use crate::scenario::Plan;
-use crate::trace::Filter;
 use crate::world::{Summary, Workload};
 
 mod clock_faults;
@@ -58,7 +57,7 @@ mod setup;
 mod small_faults;
 
 use membership_rules::MembershipMonitor;
-pub(crate) use report::{Report, draw, run};
+pub(super) use report::run;
 use setup::draw_remote_clients;
 pub(crate) use setup::has_automatic_membership;
 
@@ -168,7 +167,7 @@ impl Run {
         plan: Plan,
         membership_rules: Option<MembershipRules>,
         schedule: &Schedule,
-        trace_filter: Option<Filter>,
+        event_log: EventLog,
     ) -> Self {
         let seed = schedule.seed;
         let mut rng = Rng::for_purpose(seed, FAULT_SEED_SALT);
@@ -181,7 +180,7 @@ impl Run {
         let remote_clients = draw_remote_clients(&plan, seed);
 
         let client_process = helper_processes.clients;
-        let shared = SharedState::new(plan, hosts, membership_rules, client_process, trace_filter);
+        let shared = SharedState::new(plan, hosts, membership_rules, client_process, event_log);
         let run = Self {
             shared,
             proxy: Proxy::default(),

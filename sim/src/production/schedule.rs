@@ -7,6 +7,8 @@
 //! slot 147: kill node=n1 seed=52e592b78170be39
 //! ```
 //!
+//! The line `scenario programs` selects that scenario.
+//!
 //! The first seed gives the settings, the clients and the order of the tasks. Each fault has a seed
 //! of its own for its details, so that it stays the same without the faults before it.
 
@@ -19,6 +21,8 @@ use crate::names::{NodeName, parse_node};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Schedule {
+    /// True for the scenario `programs`, and false for `nodes`.
+    pub has_programs: bool,
     pub seed: u64,
     /// Time after which all faults end, or None if the seed decides.
     pub duration_ms: Option<u64>,
@@ -44,6 +48,9 @@ impl Schedule {
 impl fmt::Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{MADSIM_HEADER}\nseed {}", self.seed)?;
+        if self.has_programs {
+            writeln!(f, "scenario programs")?;
+        }
         if let Some(duration_ms) = self.duration_ms {
             writeln!(f, "duration_ms {duration_ms}")?;
         }
@@ -63,8 +70,10 @@ impl FromStr for Schedule {
             return Err(format!("a schedule of madsim must begin with `{MADSIM_HEADER}`"));
         }
         let (mut seed, mut duration_ms, mut faults) = (None, None, Vec::new());
+        let mut has_programs = false;
         let mut parse = |line: &str| {
             match line.split_whitespace().collect::<Vec<_>>()[..] {
+                ["scenario", "programs"] => has_programs = true,
                 ["seed", number] => seed = Some(number.parse().ok()?),
                 ["duration_ms", number] => duration_ms = Some(number.parse().ok()?),
                 ["slot", slot, kind, node, seed] => faults.push(Fault {
@@ -83,6 +92,7 @@ impl FromStr for Schedule {
             ));
         }
         Ok(Self {
+            has_programs,
             seed: seed.ok_or("the line `seed N` is missing")?,
             duration_ms,
             faults: Some(faults),

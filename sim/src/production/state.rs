@@ -41,7 +41,6 @@ use crate::coverage::Coverage;
 use crate::promises::{AppliedCommands, Violation};
 use crate::replica_workload::ReplicaWorkload;
 use crate::scenario::Plan;
-use crate::trace::Filter;
 use crate::world::{ClientAction, Context, Nodes, Workload};
 
 /// Simulated delay after which a client gets "connection refused" from a node that is down.
@@ -108,7 +107,7 @@ impl SharedState {
         hosts: Vec<Host>,
         membership_rules: Option<MembershipRules>,
         client_process: ProcessId,
-        trace_filter: Option<Filter>,
+        event_log: EventLog,
     ) -> Self {
         let replica_checker = ReplicaChecker::new(hosts.len(), CRDT_CLOCK_BOUND_MS_DEFAULT);
         Self(Arc::new(Mutex::new(RunState {
@@ -139,7 +138,7 @@ impl SharedState {
             // The run's settings, progress and statistics.
             plan,
             clock_start: correct_wall_time(),
-            event_log: EventLog::new(trace_filter),
+            event_log,
             are_faults_repaired: false,
             fault_counts: BTreeMap::new(),
             faults: Vec::new(),

@@ -62,6 +62,8 @@ pub(crate) use healing::{
     REMOVED_NODE_IS_NO_VOTER, RESOLVED_AFTER_HEALING, check_matches_leader,
     check_operations_resolved, check_removed_node,
 };
+#[cfg(madsim)]
+pub(crate) use locks::NO_LOCK_ENTRY_IS_LEFT;
 pub(crate) use locks::{HolderId, LockChecker};
 pub(crate) use machine::equal_digests::SAME_STATE_ON_ALL_NODES;
 pub(crate) use machine::recomputed_digests::check_recomputed;
@@ -126,7 +128,18 @@ pub struct Violation {
     pub details: String,
 }
 
+/// Start of a line of the details that names a witness.
+pub(crate) const WITNESS: &str = "witness: ";
+
 impl Violation {
+    /// Names an event on which the check has relied, by its first words, such as `n1 has synced`.
+    ///
+    /// The page shows the last such event of that node. Without a node, it shows the first of any.
+    /// Steps and requests in the first line of the details are witnesses too.
+    pub(crate) fn witness(self, event: impl fmt::Display) -> Self {
+        self.with_details(&format!("{WITNESS}{event}"))
+    }
+
     /// Appends a line to the details of the violation. An empty line is ignored.
     pub(crate) fn with_details(mut self, line: &str) -> Self {
         if !line.is_empty() {
@@ -156,6 +169,10 @@ pub(crate) const REPEATABLE: Promise = Promise {
     name: "repeatable",
     sentence: "two runs of the same seed have exactly the same effects",
 };
+
+/// Without it, a bug could hang the simulator. Checked in `sim/src/cli/watchdog.rs`.
+pub(crate) const RUN_ENDS: Promise =
+    Promise { name: "run ends", sentence: "a run ends within a limit on real time and on memory" };
 
 /// All invariants that `cargo sim` checks by default. To check more, implement [`Invariant`].
 pub const PROMISES: &[Promise] = &[
@@ -225,6 +242,7 @@ pub const PROMISES: &[Promise] = &[
     replicas::replicas_converge::REPLICAS_CONVERGE,
     NO_PANIC,
     REPEATABLE,
+    RUN_ENDS,
 ];
 
 #[cfg(test)]

@@ -8,21 +8,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use plimsoll::explain::{self, Bar, Contradiction, Page};
 use plimsoll::raft::{RaftId, Status};
 
-use super::milestones;
 use super::text::{Replacements, numbers_after};
 use super::timeline::{Event, NumbersInViolation, select_relevant_events};
 use crate::names::{MemberName, NodeName, member_names};
-use crate::promises::Violation;
+use crate::promises::{Violation, WITNESS};
 use crate::trace::{Importance, Seconds, SimTime};
 
 /// Number of events on which the page of a failure opens.
 const SHOWN_MAX: usize = 50;
 /// The same for a run that passes, whose page shows the faults and elections.
 const SHOWN_MAX_WITHOUT_FAILURE: usize = 300;
-/// Number of steps before the violation that the part "Why" shows.
-const WITNESSES_MAX: usize = 3;
 /// Delay from which the arrival of a message names the time of its sending, in microseconds.
 const LATE_US: u64 = 20_000;
+
+/// First words of the events that are faults.
+const FAULT_WORDS: [&str; 5] = ["fault: ", "loses power", "is killed", "crashes", "ends, and"];
+/// Invariants whose page opens on the disk of one node.
+const STORAGE_INVARIANTS: [&str; 8] = [
+    "nothing forgotten",
+    "nothing invented",
+    "storage opens",
+    "damage is refused",
+    "acknowledged is kept",
+    "durable before sent",
+    "durable before visible",
+    "pledge is durable before sent",
+];
 
 /// The parts of a node's state, each with its name.
 pub(crate) type State = Vec<(String, String)>;
@@ -63,7 +74,10 @@ impl Recording {
         {
             text += &format!(", sent at {}", Seconds(sent_us));
         }
-        let (time, is_fault) = (Seconds(event.time.at_us).to_string(), milestones::is_fault(&text));
+        let (time, is_fault) = (
+            Seconds(event.time.at_us).to_string(),
+            FAULT_WORDS.iter().any(|words| text.starts_with(words)),
+        );
         self.rows.push(explain::Event { time, lane, text, arrow, is_fault, ..Default::default() });
         self.events.push(event);
         self.causes.push(cause);
@@ -107,7 +121,7 @@ impl Recording {
             // The bars show the calls, so the details need not repeat them.
             let is_call =
                 |line: &str| line.starts_with("request ") || line.starts_with("    sent at");
-            let lines = details.lines().enumerate();
+            let lines = details.lines().filter(|line| !line.starts_with(WITNESS)).enumerate();
             let lines = lines.filter(|(at, line)| *at == 0 || calls.is_none() || !is_call(line));
             page.details = Vec::from_iter(lines.map(|(_, line)| line)).join("\n");
             page.title =
@@ -162,13 +176,13 @@ impl Recording {
         }
         let mut nodes = nodes_in(if calls.is_some() { &violation.details } else { headline });
         // A violation of storage is about the first node that it names.
-        let is_on_disk = milestones::concerns_storage(violation.name);
+        let is_on_disk = STORAGE_INVARIANTS.contains(&violation.name);
         nodes.truncate(if is_on_disk { 1 } else { nodes.len() });
         let is_involved =
             |event: &Event| event.node.is_none_or(|it| nodes.is_empty() || nodes.contains(&it));
         let guilty = match calls {
             Some(_) => self.latest(12, |it, _| it.request.is_some() && it.is_mentioned(&mentioned)),
-            None => self.witnesses(violation.name, headline, is_involved),
+            None => self.witnesses(&violation.details, headline),
         };
         let causes_of = |at: &usize| std::iter::successors(self.causes[*at], |at| self.causes[*at]);
         let last = self.latest(1, |event, _| is_involved(event));
@@ -208,44 +222,34 @@ impl Recording {
         why
     }
 
-    /// Returns the steps that the violation contradicts, in order: those that it names, the
-    /// milestones of its invariant, and the last changes of its keys.
-    fn witnesses(
-        &self,
-        invariant: &str,
-        headline: &str,
-        is_involved: impl Fn(&Event) -> bool,
-    ) -> Vec<usize> {
-        let named = NumbersInViolation::in_text(headline);
-        let mut found = self.latest(8, |event, _| {
-            event.is_mentioned(&named) && (event.applied_index.is_none() || is_involved(event))
-        });
+    /// Returns the events that the check has named, in order. It guesses no others.
+    fn witnesses(&self, details: &str, headline: &str) -> Vec<usize> {
+        let named = details.lines().filter_map(|line| line.strip_prefix(WITNESS));
+        let mut found = BTreeSet::from_iter(named.filter_map(|words| self.find_witness(words)));
+        let first = |is_wanted: &dyn Fn(&Event) -> bool| self.events.iter().position(is_wanted);
         // The first event of a step says what the step is about.
-        found.reverse();
-        found.dedup_by_key(|at| self.events[*at].time.step);
-        found.truncate(2);
-        // An entry that a check rejects has just changed, and its change before that is often the cause.
-        let culprit = nodes_in(headline).first().copied();
-        let key_changes = self.latest(2, |it, row| {
-            culprit.is_none_or(|_| it.node == culprit) && changes(row, |it| it.contains('/'))
-        });
-        found.splice(..0, key_changes);
-        if milestones::concerns_storage(invariant) {
-            found.retain(|at| self.events[*at].applied_index.is_none());
+        for step in numbers_after(headline, "step") {
+            found.extend(first(&|event| event.time.step == step));
         }
-        for milestone in milestones::of_violation(invariant, headline) {
-            let all = self.latest(2, |it, row| is_involved(it) && milestone.matches(&row.text));
-            found.extend(all.into_iter().find(|at| !found.contains(at)));
+        for request in numbers_after(headline, "request") {
+            found.extend(first(&|event| event.request == Some(request)));
         }
-        found.extend(self.latest(1, |event, row| is_involved(event) && row.is_fault));
-        if found.len() < 2 {
-            found.extend(self.latest(1, |event, _| is_involved(event)));
-        }
-        let mut steps = BTreeSet::new();
-        found.retain(|at| steps.insert(self.events[*at].time.step));
-        found.truncate(WITNESSES_MAX);
-        found.sort_unstable();
-        found
+        found.into_iter().collect()
+    }
+
+    /// Finds an event as [`Violation::witness`] describes. The word "or" separates alternatives.
+    fn find_witness(&self, words: &str) -> Option<usize> {
+        let matches = |row: &explain::Event, words: &str| {
+            let mut rests = words.split(" or ").filter_map(|words| row.text.strip_prefix(words));
+            rests.any(|rest| !rest.starts_with(|it: char| it.is_ascii_digit()))
+        };
+        let Some((node, words)) = words.split_once(' ').filter(|it| !nodes_in(it.0).is_empty())
+        else {
+            return self.rows.iter().position(|row| matches(row, words));
+        };
+        // The name of a member may go on with `(disk 2)`.
+        let words = words.split_once(") ").map_or(words, |it| it.1);
+        self.rows.iter().rposition(|row| row.lane == node && matches(row, words))
     }
 
     fn contradiction(&self, witnesses: &[usize], headline: &str, end: SimTime) -> Contradiction {
@@ -256,11 +260,16 @@ impl Recording {
         let mut why = Contradiction::default();
         for &at in witnesses {
             let row = &self.rows[at];
-            why.bars.push(bar(&format!("{} {}", row.lane, row.text), self.events[at].time));
-            why.reasons.push(format!("at {}, {}", row.time, milestones::consequence(row)));
+            let text = format!("{} {}", row.lane, row.text);
+            why.bars.push(bar(&text, self.events[at].time));
+            why.reasons.push(format!("at {}, {}", row.time, text.trim()));
         }
         why.bars.push(bar("the check fails", end));
-        why.reasons.push(format!("but then: {headline}"));
+        why.reasons.push(match witnesses {
+            [] => "the check names no earlier event; look at the faults and at the last events"
+                .to_owned(),
+            _ => format!("but then: {headline}"),
+        });
         why
     }
 
@@ -314,4 +323,44 @@ pub(crate) fn raft_state(status: &Status) -> State {
         .filter(|it| !it.1.is_empty())
         .map(|(name, it)| (name.to_owned(), it))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::promises::NO_PANIC;
+
+    fn reasons(violation: &Violation) -> Vec<String> {
+        let mut recording = Recording::default();
+        let snapshot = "has saved a snapshot up to index";
+        let texts = [
+            (1, format!("{snapshot} 4")),
+            (1, format!("{snapshot} 40")),
+            (2, format!("{snapshot} 4")),
+            (1, "is killed".to_owned()),
+        ];
+        for (step, (node, text)) in (1..).zip(texts) {
+            let (time, importance) = (SimTime { step, at_us: step }, Importance::Major);
+            let event =
+                Event { time, node: Some(node), importance, request: None, applied_index: None };
+            recording.push(event, text, None, None);
+        }
+        recording.into_page(Some(violation), None, None, &Replacements::default()).why.reasons
+    }
+
+    #[test]
+    fn why_shows_only_the_events_that_the_check_names() {
+        let violation = NO_PANIC.broken("n1 lacks a snapshot");
+        assert_eq!(reasons(&violation).len(), 1);
+        let violation = violation
+            .witness("n1 (disk 2) loses power or is killed")
+            .witness("n1 has saved a snapshot up to index 4")
+            .witness("n1 has synced");
+        let expected = [
+            "at 0.000001 s, n1 has saved a snapshot up to index 4",
+            "at 0.000004 s, n1 is killed",
+            "but then: n1 lacks a snapshot",
+        ];
+        assert_eq!(reasons(&violation), expected);
+    }
 }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::{Budget, Case, Shrinker};
-use crate::production::run::run;
+use crate::production::run;
 use crate::production::schedule::Schedule;
 use crate::promises::Violation;
 use crate::runner;

@@ -96,7 +96,7 @@ impl RaftMessage {
         Self::new(hello.member.id, to, kind, contents)
     }
 
-    fn from_envelope(envelope: &Envelope) -> Self {
+    pub(crate) fn from_envelope(envelope: &Envelope) -> Self {
         let contents = match &envelope.body {
             Body::Raft(message) => Contents::Raft {
                 term: message.term,
@@ -245,7 +245,7 @@ pub(crate) const fn replica_name(is_durable: bool) -> &'static str {
 }
 
 /// Displays a received message with the node that sent it, such as `heartbeat from n0: term 4`.
-pub(super) struct Received<'a, M>(pub &'a M);
+pub(crate) struct Received<'a, M>(pub &'a M);
 
 /// Displays a sent message with its destination node, such as `heartbeat to n1: term 4`.
 pub(super) struct Sent<'a, M>(pub &'a M);

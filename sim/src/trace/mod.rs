@@ -12,6 +12,8 @@ use std::fmt;
 
 pub(crate) use event::Importance;
 pub use event::{Crash, EventKind};
+#[cfg(madsim)]
+pub(crate) use message::Received;
 pub use message::{CrdtMessage, RaftMessage};
 
 use crate::names::NodeName;

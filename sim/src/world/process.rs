@@ -74,6 +74,7 @@ impl World {
         let paused_us = std::mem::replace(&mut host.last_crash_or_pause_us, self.run.now_us);
         if pause.stopped_clocks > 0 {
             let slept_ms = host.clock.miss(paused_us, self.run.now_us).cast_signed();
+            self.raft_part().record_stopped_clock(slept_ms);
             if pause.stopped_clocks > 1 {
                 self.raft_part().jump_clock_without_limit(index, -slept_ms);
             }

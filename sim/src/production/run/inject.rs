@@ -143,6 +143,11 @@ impl Run {
             FaultKind::RemoveMember => self.remove_member().await,
             FaultKind::MoveHost => self.move_host(host_index).await,
             FaultKind::TransferLeadership => self.transfer_leadership(host_index).await,
+            // These belong to the scenario `programs`.
+            FaultKind::Sleep
+            | FaultKind::DiskError
+            | FaultKind::RemoveLockFile
+            | FaultKind::SilenceConnections => {}
         }
     }
 

@@ -22,8 +22,8 @@ use tokio::sync::oneshot;
 
 use super::operations::{client_of, download_backup, key, keyspace, put};
 use super::{FaultKind, Run};
+use crate::heap;
 use crate::names::NodeName;
-use crate::production::heap;
 use crate::production::proxy::client_proxy_address;
 use crate::production::runtime::spawn_in;
 use crate::promises::{TEMPORARY_ERRORS_END, Violation, check_compacted};

@@ -57,10 +57,12 @@ impl DurableState {
         let from = MemberName(outgoing.from.0);
         let to = MemberName(outgoing.to.0);
         let kind = outgoing.body.kind();
-        Err(DURABLE_BEFORE_SENT.broken(format!(
-            "{from} confirms {unsynced_state} to {to} in a message {kind}, but has synced only \
+        Err(DURABLE_BEFORE_SENT
+            .broken(format!(
+                "{from} confirms {unsynced_state} to {to} in a message {kind}, but has synced only \
              {self}"
-        )))
+            ))
+            .witness(format_args!("{from} has synced or starts")))
     }
 
     /// Describes the unsynced term, vote or log entries that a message confirms, if there are any.

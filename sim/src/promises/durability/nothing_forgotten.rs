@@ -45,10 +45,17 @@ impl DurableState {
         if term_survived && vote_survived && snapshot_survived && log_survived {
             return synced.check_terms_are_unchanged(node, recovered, required_index);
         }
-        Err(NOTHING_FORGOTTEN.broken(format!(
-            "{} had synced {synced}; after the crash its disk has {after_crash}",
-            NodeName(node)
-        )))
+        let promised = match snapshot_survived {
+            true => "has synced or starts".to_owned(),
+            false => format!("has saved a snapshot up to index {}", synced.snapshot_index),
+        };
+        Err(NOTHING_FORGOTTEN
+            .broken(format!(
+                "{} had synced {synced}; after the crash its disk has {after_crash}",
+                NodeName(node)
+            ))
+            .witness(format_args!("{} {promised}", NodeName(node)))
+            .witness(format_args!("{} loses power or is killed", NodeName(node))))
     }
 
     /// Checks that the snapshot and the log entries have the same terms after a crash as before.
@@ -78,11 +85,13 @@ fn check_term(node: u8, index: u64, synced_term: u64, disk_term: u64) -> Result<
     if disk_term == synced_term {
         return Ok(());
     }
-    Err(NOTHING_FORGOTTEN.broken(format!(
-        "{} had synced index {index} with term {synced_term}; after the crash its disk has \
+    Err(NOTHING_FORGOTTEN
+        .broken(format!(
+            "{} had synced index {index} with term {synced_term}; after the crash its disk has \
          term {disk_term} there",
-        NodeName(node)
-    )))
+            NodeName(node)
+        ))
+        .witness(format_args!("{} loses power or is killed", NodeName(node))))
 }
 
 /// Creates the error for a disaster recovery that starts in a lower term than was synced.

@@ -20,4 +20,5 @@ pub(crate) fn start_violation(why: &str) -> Violation {
 
 pub(crate) fn disk_does_not_open(node: u8, why: &StorageError) -> Violation {
     start_violation(&format!("the disk of {} cannot be opened: {why}", NodeName(node)))
+        .witness(format_args!("{} crashes, and its disk cannot be opened", NodeName(node)))
 }

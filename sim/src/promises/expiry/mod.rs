@@ -37,6 +37,7 @@ pub(crate) struct ExpiryChecker {
     expiring_entries: BTreeMap<QualifiedKey, ExpiringEntry>,
     /// Simulator time at which the last command was applied, in microseconds.
     last_command_us: u64,
+    last_term: u64,
     leaderless: LeaderlessTime,
 }
 
@@ -76,6 +77,8 @@ pub(crate) struct ExpiryConditions {
     ///
     /// None if the error is unbounded, because too many voters have had wrong clocks.
     pub leader_clock_error_max_us: Option<u64>,
+    /// Total time for which monotonic clocks have stood still, in microseconds. It may count for no TTL.
+    pub clocks_stopped_us: u64,
     /// Number of elections at which the voters' clocks disagreed.
     pub elections_without_agreed_time: u64,
     /// Maximum lag of the leader's timestamps behind the true time, in microseconds.
@@ -96,6 +99,10 @@ impl ExpiryChecker {
         // A long gap between two commands suggests a time without a leader, which delays expiry.
         self.leaderless.record_gap(conditions.now_us - self.last_command_us);
         self.last_command_us = conditions.now_us;
+
+        if std::mem::replace(&mut self.last_term, conditions.term) != conditions.term {
+            self.check_downtime_counts(applied, conditions)?;
+        }
 
         let mut previous_deadline = None;
         let mut has_expired_entry_of_older_term = false;
@@ -122,6 +129,31 @@ impl ExpiryChecker {
         // The leader continues from the timestamp of the last command.
         let since_last_command_us = now_us - self.last_command_us;
         previous_term_lag_us + CLOCK_DISAGREEMENT_DELAY_US + since_last_command_us
+    }
+
+    fn check_downtime_counts(
+        &self,
+        applied: &AppliedCommand,
+        conditions: ExpiryConditions,
+    ) -> Result<(), Violation> {
+        let clock_errors_us = match conditions.leader_clock_error_max_us {
+            // A leader without an agreed time records its downtime as a lag, which later leaders keep.
+            Some(_) if conditions.elections_without_agreed_time > 0 => return Ok(()),
+            Some(_) if conditions.clocks_right_since_us == 0 => conditions.right_clocks_skew_us,
+            Some(error_us) => 2 * error_us,
+            None => return Ok(()),
+        };
+        let mut alive =
+            self.expiring_entries.iter().filter(|(_, it)| it.deadline > applied.log_time);
+        alive.try_for_each(|(key, entry)| {
+            not_late::check_survivor(&Lifetime {
+                key,
+                entry,
+                index: applied.index,
+                conditions,
+                clock_errors_us,
+            })
+        })
     }
 
     fn check_lifetime(

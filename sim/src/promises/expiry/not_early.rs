@@ -29,7 +29,10 @@ pub(super) fn check(lifetime: &Lifetime<'_>) -> Result<(), Violation> {
     // The entry cannot have existed before its write was proposed.
     let longest_lifetime_us = conditions.now_us - entry.proposed_us;
     if longest_lifetime_us + allowed_early_us < entry.ttl_us {
-        return Err(NOT_EARLY.broken(lifetime.describe(allowed_early_us)));
+        return Err(NOT_EARLY
+            .broken(lifetime.describe(allowed_early_us))
+            .witness(format_args!("applies index {}", lifetime.entry.index))
+            .witness(format_args!("applies index {}", lifetime.index)));
     }
     Ok(())
 }

@@ -37,7 +37,7 @@ impl Digests {
              had {first_digest}",
             MemberName(node_id.0),
             MemberName(first_node_id.0)
-        )))
+        )).witness(format_args!("{} applies index {applied_index} or installs a snapshot up to index {applied_index}", MemberName(first_node_id.0))).witness(format_args!("{} applies index {applied_index} or installs a snapshot up to index {applied_index}", MemberName(node_id.0))))
     }
 
     pub fn clear(&mut self) {

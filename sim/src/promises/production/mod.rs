@@ -4,6 +4,7 @@
 mod answered_in_time;
 mod applied_once;
 mod operations;
+mod programs;
 mod waits_for_the_deadline;
 
 pub(crate) use answered_in_time::{ANSWERED_IN_TIME, is_overdue};
@@ -12,6 +13,7 @@ pub(crate) use operations::{
     DURABLE_BEFORE_VISIBLE, LEADER_HANDS_OVER, TOKENS_OUTLIVE_A_RESTORE,
     WATCHES_LEAVE_A_STALLED_NODE, WRITES_NEED_NO_TIMER,
 };
+pub(crate) use programs::*;
 pub(crate) use waits_for_the_deadline::check_timeout_is_not_early;
 
 use super::{Promise, Violation};

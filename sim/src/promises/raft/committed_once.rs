@@ -29,7 +29,7 @@ impl CommittedTerms {
                     "at index {index}, {} has committed the entry of term {term}, and another node \
                      that of term {expected_term}",
                     MemberName(node.status().id.0)
-                )));
+                )).witness(format_args!("applies index {index} of term {expected_term}")).witness(format_args!("becomes the leader of term {term}")));
             }
         }
         Ok(())

@@ -51,7 +51,7 @@ impl Commits {
             committed.index,
             committed.term,
             leader.log().last_index()
-        )))
+        )).witness(format_args!("applies index {} of term {}", committed.index, committed.term)).witness(format_args!("becomes the leader of term {}", leader.term())))
     }
 
     fn last_committed_before_term(&self, term: u64) -> Option<EntryId> {

@@ -57,9 +57,9 @@ impl SyncedEntries {
                 "have different contents"
             };
             let EntryFingerprint { index, term, .. } = entry;
-            return Err(LOG_MATCHING.broken(format!(
-                "two log entries with index {index} and term {term} {difference}"
-            )));
+            return Err(LOG_MATCHING
+                .broken(format!("two log entries with index {index} and term {term} {difference}"))
+                .witness(format_args!("becomes the leader of term {term}")));
         }
         Ok(())
     }

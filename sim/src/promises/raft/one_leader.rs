@@ -28,11 +28,17 @@ impl Leaders {
         if first_leader == id {
             return Ok(());
         }
-        Err(ONE_LEADER.broken(format!(
-            "{} and {} both became the leader of term {term}",
-            MemberName(first_leader.0),
-            MemberName(id.0)
-        )))
+        Err(ONE_LEADER
+            .broken(format!(
+                "{} and {} both became the leader of term {term}",
+                MemberName(first_leader.0),
+                MemberName(id.0)
+            ))
+            .witness(format_args!(
+                "{} becomes the leader of term {term}",
+                MemberName(first_leader.0)
+            ))
+            .witness(format_args!("{} becomes the leader of term {term}", MemberName(id.0))))
     }
 
     pub fn count(&self) -> usize {

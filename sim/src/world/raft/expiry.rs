@@ -28,6 +28,8 @@ pub(super) struct ClockErrors {
     pub had_too_many_wrong_clocks: bool,
     /// Last time at which a clock was wrong or has jumped, in microseconds.
     last_wrong_us: u64,
+    /// Total time for which monotonic clocks have stood still, in microseconds.
+    stopped_us: u64,
     /// True if the cluster has ever had a single voter, which must trust its own clock.
     had_single_voter: bool,
     /// Number of elections in which no majority of the voters' clocks agreed on the time.
@@ -70,6 +72,10 @@ impl RaftPart<'_> {
         let old_error_ms = clock.error_ms(self.run.now_us);
         let new_error_ms = (old_error_ms + jump_ms).clamp(-error_max_ms, error_max_ms);
         clock.step(new_error_ms - old_error_ms);
+    }
+
+    pub(crate) const fn record_stopped_clock(&mut self, stopped_ms: i64) {
+        self.raft.clock_errors.stopped_us += stopped_ms.unsigned_abs() * 1_000;
     }
 
     /// Makes a wall clock jump, even if no majority of correct clocks remains.
@@ -169,6 +175,7 @@ impl RaftPart<'_> {
             term: applied.term,
 
             clocks_right_since_us: self.raft.clock_errors.last_wrong_us,
+            clocks_stopped_us: self.raft.clock_errors.stopped_us,
             right_clocks_skew_us: 2 * self.clock_tolerance_ms() * 1_000,
             leader_clock_error_max_us: self.leader_clock_error_max_us(),
             elections_without_agreed_time: self.raft.clock_errors.elections_without_agreed_time,

@@ -1,0 +1,220 @@
+//! The effects of faults on programs and their computers.
+//!
+//! A fault excuses failed calls only where the manual does. For example, a sole node may change its
+//! process at any time, and a paused process without the folder disturbs nobody else.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use madsim::runtime::Handle;
+
+use super::computers::REMOTE;
+use super::state::{Kind, Shared};
+use crate::production::event_log::EventKind;
+use crate::production::faults::FaultKind;
+use crate::production::proxy::Link;
+use crate::production::runtime::now;
+use crate::production::schedule::Fault;
+use crate::rng::Rng;
+
+/// Longer than any run.
+const FOR_GOOD: Duration = Duration::from_hours(24);
+
+pub(super) struct Faults {
+    shared: Arc<Shared>,
+    /// End of each fault of a computer.
+    ends: BTreeMap<(FaultKind, u8), Duration>,
+}
+
+impl Faults {
+    pub fn new(shared: &Arc<Shared>) -> Self {
+        Self { shared: Arc::clone(shared), ends: BTreeMap::new() }
+    }
+
+    pub fn begin(&mut self, fault: Fault) {
+        use FaultKind as F;
+        let (Fault { kind, host: computer, .. }, mut rng) = (fault, Rng::new(fault.seed));
+        let needs_network =
+            matches!(kind, F::Partition | F::CutConnections | F::SilenceConnections);
+        let seat = self.pick_seat(computer, rng.chance(600_000), &mut rng);
+        if computer > REMOTE || (needs_network && !self.shared.is_cluster()) {
+            return;
+        }
+        // The longest faults outlast the timeout of a call.
+        let (shortest_ms, longest_ms) = rng.pick(&[(1, 300), (300, 5_000), (5_000, 9_000)]);
+        let mut length = Duration::from_millis(rng.between(shortest_ms, longest_ms));
+        if matches!(kind, F::KillProcess | F::CloseNode | F::Pause) {
+            let Some(seat) = seat else { return };
+            self.record(fault, &format!(" of program {seat}"));
+            return match kind {
+                F::KillProcess => self.kill(seat, length),
+                F::Pause => self.pause(seat, length),
+                _ => self.shared.lock().seat(seat).keeps_open = None,
+            };
+        }
+
+        let computers = &self.shared.computers;
+        let files = computers.files(computer);
+        if kind == F::Sleep {
+            length *= rng.pick(&[1, 1, 1_000]);
+        }
+        let is_instant =
+            matches!(kind, F::RemoveLockFile | F::CutConnections | F::SilenceConnections);
+        length *= u32::from(!is_instant);
+        let host = if kind == F::SilenceConnections { REMOTE } else { computer };
+        self.record(
+            Fault { host, ..fault },
+            &if is_instant { String::new() } else { format!(" for {length:?}") },
+        );
+        match kind {
+            F::Crash => self.cut_power(computer, length),
+            F::Sleep => computers.kernel().slept += std::mem::take(&mut length),
+            F::FullDisk => files.lock().is_full = true,
+            F::SlowDisk => _ = self.shared.lock().disk_delays.insert(computer, length / 30),
+            F::CrashInRaftWrite | F::RaftSyncError | F::DiskError => {
+                for disk in files.lock().disks() {
+                    match kind {
+                        _ if rng.chance(300_000) => {}
+                        F::RaftSyncError => disk.fail_next_sync(),
+                        _ => disk.stop_after(disk.operations() + rng.below(8)),
+                    }
+                }
+            }
+            F::RemoveLockFile => {
+                let folder = files.open(rng.pick(&["/data/_sys/raft", "/data/_sys/kvcrdt"]));
+                _ = folder.and_then(|folder| folder.unlink_at("lock"));
+            }
+            F::CutConnections => computers.proxy.cut(links_of(computer)),
+            F::SilenceConnections => computers.proxy.silence(REMOTE),
+            _ => {}
+        }
+        self.shared.excuse(length, |_| true);
+        self.ends.insert((kind, computer), now() + length);
+        self.block_links();
+    }
+
+    /// Begins faults that never end, and that all other programs have to outlast.
+    pub fn begin_lasting(&mut self, rng: &mut Rng) {
+        let log = |computer, text: &str| {
+            self.shared.lock().event_log.add(
+                Some(computer),
+                EventKind::Major,
+                format_args!("fault: {text} for good"),
+            );
+        };
+        if self.shared.is_cluster() {
+            let computer = rng.pick(&[0, 1, 2]);
+            log(computer, "partition");
+            self.shared.excuse(Duration::ZERO, |_| true);
+            self.shared.excuse(FOR_GOOD, |seat| seat.computer == computer);
+            self.ends.insert((FaultKind::Partition, computer), FOR_GOOD);
+            self.block_links();
+        } else if let Some(seat) = self.pick_seat(0, false, rng).filter(|it| !self.is_needed(*it)) {
+            log(0, &format!("pause program {seat}"));
+            self.pause(seat, FOR_GOOD);
+        }
+    }
+
+    /// Ends the faults whose time is over.
+    pub fn end_due(&mut self) {
+        for ((kind, computer), _) in
+            Vec::from_iter(self.ends.extract_if(.., |_, end| *end <= now()))
+        {
+            let mut files = self.shared.computers.files(computer).lock();
+            match kind {
+                FaultKind::FullDisk => files.is_full = false,
+                FaultKind::SlowDisk => _ = self.shared.lock().disk_delays.remove(&computer),
+                FaultKind::Partition => self.block_links(),
+                FaultKind::RaftSyncError | FaultKind::DiskError => {
+                    files.disks().into_iter().for_each(|it| it.end_faults())
+                }
+                _ => {}
+            }
+            if kind == FaultKind::CrashInRaftWrite || files.is_read_only() {
+                drop(files);
+                self.cut_power(computer, Duration::ZERO);
+            }
+        }
+        for seat in &mut self.shared.lock().seats {
+            if let Some((_, process)) =
+                seat.paused_until.take_if(|end| *end <= now()).zip(seat.process)
+            {
+                Handle::current().resume(process);
+            }
+        }
+    }
+
+    fn cut_power(&self, computer: u8, downtime: Duration) {
+        self.seats_of(computer).into_iter().for_each(|seat| self.kill(seat, downtime));
+        let mut state = self.shared.lock();
+        state.event_log.add(Some(computer), EventKind::Major, format_args!("loses power"));
+        self.shared.computers.files(computer).lock().lose_power(state.rng.next());
+    }
+
+    fn kill(&self, seat: u8, downtime: Duration) {
+        if self.shared.is_cluster() || self.shared.lock().seat(seat).kind == Kind::Server {
+            self.shared.excuse(downtime, |_| true);
+        }
+        let mut state = self.shared.lock();
+        state.last_crash = now();
+        let seat = state.seat(seat);
+        (seat.starts_at, seat.paused_until) = (now() + downtime, None);
+        seat.process.take().map(|process| self.shared.computers.kill(process));
+    }
+
+    fn pause(&self, seat: u8, length: Duration) {
+        let (is_needed, process) = (self.is_needed(seat), self.shared.lock().seat(seat).process);
+        self.shared.excuse(length, |it| is_needed || it.process == process);
+        self.shared.lock().seat(seat).paused_until = Some(now() + length);
+        process.inspect(|process| Handle::current().pause(*process));
+    }
+
+    /// Returns true if other programs may depend on this one.
+    fn is_needed(&self, seat: u8) -> bool {
+        self.shared.is_cluster()
+            || self.has_folder(seat)
+            || self.shared.lock().seat(seat).kind == Kind::Server
+    }
+
+    pub fn has_folder(&self, seat: u8) -> bool {
+        let seat = &self.shared.lock().seats[usize::from(seat)];
+        seat.process
+            .is_some_and(|it| self.shared.computers.files(seat.computer).lock().has_lock(it))
+    }
+
+    fn pick_seat(&self, computer: u8, prefers_holder: bool, rng: &mut Rng) -> Option<u8> {
+        let seats = self.seats_of(computer);
+        let holder = seats.iter().copied().find(|seat| prefers_holder && self.has_folder(*seat));
+        holder.or(seats.get(rng.next() as usize % seats.len().max(1)).copied())
+    }
+
+    /// Returns the seats of the programs that run on a computer.
+    fn seats_of(&self, computer: u8) -> Vec<u8> {
+        let seats = &self.shared.lock().seats;
+        (0..)
+            .zip(seats)
+            .filter(|(_, it)| it.computer == computer && it.process.is_some())
+            .map(|it| it.0)
+            .collect()
+    }
+
+    fn block_links(&self) {
+        let isolated = self.ends.keys().filter(|(kind, _)| *kind == FaultKind::Partition);
+        self.shared
+            .computers
+            .proxy
+            .set_blocked_links(isolated.flat_map(|it| links_of(it.1)).collect());
+    }
+
+    fn record(&self, fault: Fault, details: &str) {
+        let mut state = self.shared.lock();
+        state.faults.push(fault);
+        let text = format_args!("fault: {}{details}", fault.kind.as_str());
+        state.event_log.add(Some(fault.host), EventKind::Major, text);
+    }
+}
+
+pub(super) fn links_of(computer: u8) -> BTreeSet<Link> {
+    (0..=REMOTE).map(|to| Link { from: computer, to }).flat_map(|it| [it, it.reversed()]).collect()
+}

@@ -1,0 +1,235 @@
+//! The changes that the nodes have applied, as the measure for what programs see.
+//!
+//! A `StoreHandle` reveals no log index, so the checkers of the history can judge neither watches nor
+//! expiry. Times are in milliseconds of [true time](super::computers::Computers::true_ms).
+
+use std::collections::{BTreeMap, VecDeque};
+
+use plimsoll::entry::{Change, Entry, Event, EventKind, Version};
+use plimsoll::kv::RevisionChange;
+use plimsoll::value::Value;
+
+use crate::promises::{
+    EXECUTED_ONCE, NOT_EARLY, NOT_LATE, POSITION_IS_RIGHT, Violation, WATCH_MISSES_NOTHING,
+};
+
+/// Error of a deadline: the skew of the clocks, and the second that a leader does not record.
+pub(super) const DEADLINE_ERROR_MS: u64 = 1_500;
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    /// Time and events of each revision. Each event has its keyspace.
+    revisions: BTreeMap<u64, (u64, Vec<(String, Event)>)>,
+    /// For each keyspace and key, its entry after each revision that has changed it.
+    keys: BTreeMap<(String, String), BTreeMap<u64, Option<Entry>>>,
+    /// The puts by their values, which are unique.
+    puts: BTreeMap<String, Put>,
+    /// A reader of the files can see a change before any node applies it, so its check may have to wait.
+    pub reads: Vec<PositionedRead>,
+    pub watches: Vec<WatchRecord>,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Put {
+    pub request: u64,
+    pub called_ms: u64,
+    pub ttl_ms: Option<u64>,
+    pub applied_ms: Option<u64>,
+    pub has_failed: bool,
+}
+
+pub(super) struct PositionedRead {
+    pub request: u64,
+    pub key: (String, String),
+    pub found: Option<Version>,
+    pub position: u64,
+    pub returned_ms: u64,
+}
+
+pub(super) struct WatchRecord {
+    pub keyspace: String,
+    pub prefix: String,
+    /// Revision up to which the deliveries are checked.
+    pub position: u64,
+    /// The deliveries after it, each with its step.
+    pub deliveries: VecDeque<(u64, Change)>,
+}
+
+pub(super) const fn revision(version: Option<Version>) -> u64 {
+    match version {
+        Some(Version::Numbered { revision, .. }) => revision,
+        _ => 0,
+    }
+}
+
+impl Ledger {
+    pub fn put(&mut self, value: &Value) -> &mut Put {
+        self.puts.entry(format!("{value:?}")).or_default()
+    }
+
+    fn put_of(&self, entry: &Entry) -> Option<&Put> {
+        self.puts.get(&format!("{:?}", entry.value))
+    }
+
+    pub fn last_revision(&self) -> u64 {
+        self.revisions.last_key_value().map_or(0, |it| *it.0)
+    }
+
+    /// Returns the entry of a key after a revision.
+    pub fn entry_at(&self, key: &(String, String), revision: u64) -> Option<&Entry> {
+        self.keys.get(key)?.range(..=revision).next_back()?.1.as_ref()
+    }
+
+    /// Returns the time of the last change of a key.
+    pub fn changed_ms(&self, key: &(String, String)) -> u64 {
+        let last = self.keys.get(key).and_then(BTreeMap::last_key_value);
+        last.map_or(0, |(revision, _)| self.revisions[revision].0)
+    }
+
+    /// Returns how often in a row a key was written with its current value.
+    pub fn repeats(&self, key: &(String, String)) -> usize {
+        let current = self.entry_at(key, u64::MAX).map(|it| &it.value);
+        let entries = self.keys.get(key).into_iter().flat_map(|it| it.values().rev());
+        entries.take_while(|it| it.as_ref().map(|it| &it.value) == current).count()
+    }
+
+    pub fn add(
+        &mut self,
+        index: u64,
+        change: &RevisionChange,
+        now_ms: u64,
+    ) -> Result<(), Violation> {
+        let events = Vec::from_iter(
+            change.events.iter().map(|it| (it.key.keyspace().to_owned(), it.to_event())),
+        );
+        self.revisions.insert(change.revision, (now_ms, events.clone()));
+        for (keyspace, Event { key, kind, entry }) in events {
+            let key = (keyspace, key.to_string());
+            if let (EventKind::Expire, Some(old)) = (kind, self.entry_at(&key, u64::MAX)) {
+                self.check_may_be_gone(old, &format!("the command at index {index}"), now_ms)?;
+            }
+            if let Some(put) =
+                entry.as_ref().and_then(|it| self.puts.get_mut(&format!("{:?}", it.value)))
+                && (put.applied_ms.replace(now_ms).is_some() || put.has_failed)
+            {
+                let earlier =
+                    if put.has_failed { "has failed for certain" } else { "was executed" };
+                let details =
+                    format!("request {} {earlier}, and takes effect at index {index}", put.request);
+                return Err(EXECUTED_ONCE.broken(details));
+            }
+            self.keys.entry(key).or_default().insert(change.revision, entry);
+        }
+        Ok(())
+    }
+
+    fn check_may_be_gone(
+        &self,
+        entry: &Entry,
+        observer: &str,
+        now_ms: u64,
+    ) -> Result<(), Violation> {
+        let Some(&Put { request, called_ms, ttl_ms, .. }) = self.put_of(entry) else {
+            return Ok(());
+        };
+        let (age_ms, ttl_ms) = (now_ms - called_ms, ttl_ms.unwrap_or(u64::MAX));
+        if age_ms + DEADLINE_ERROR_MS >= ttl_ms {
+            return Ok(());
+        }
+        Err(NOT_EARLY.broken(format!(
+            "for {observer}, the entry of request {request} is gone after {age_ms} of {ttl_ms} ms"
+        )))
+    }
+
+    /// Returns the earliest and the latest true time for the deadline of an entry.
+    pub fn deadline_ms(&self, entry: &Entry, now_ms: u64) -> Option<[u64; 2]> {
+        let put = self.put_of(entry)?;
+        let earliest = (put.called_ms + put.ttl_ms?).saturating_sub(DEADLINE_ERROR_MS);
+        Some([earliest, put.applied_ms.unwrap_or(now_ms) + put.ttl_ms? + DEADLINE_ERROR_MS])
+    }
+
+    pub fn check_may_exist(
+        &self,
+        entry: &Entry,
+        observer: &str,
+        at_ms: u64,
+    ) -> Result<(), Violation> {
+        match self.deadline_ms(entry, at_ms).zip(self.put_of(entry)) {
+            Some(([_, latest], put)) if latest < at_ms => Err(NOT_LATE.broken(format!(
+                "for {observer}, the entry of request {} exists {} ms after its time to live",
+                put.request,
+                at_ms - latest + DEADLINE_ERROR_MS
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the reads and deliveries whose revisions are at most `known`.
+    pub fn check_up_to(&mut self, known: u64) -> Result<(), Violation> {
+        for read in Vec::from_iter(self.reads.extract_if(.., |it| it.position <= known)) {
+            let PositionedRead { request, position, found, .. } = read;
+            match (self.entry_at(&read.key, position), found) {
+                (Some(entry), None) if entry.expires_at.is_some() => {
+                    self.check_may_be_gone(entry, &format!("request {request}"), read.returned_ms)?;
+                }
+                (entry, _) if entry.map(|it| it.version) == found => {}
+                (entry, _) => {
+                    return Err(POSITION_IS_RIGHT.broken(format!(
+                        "request {request} finds {found:?} at revision {position}, when the key had {entry:?}"
+                    )));
+                }
+            }
+        }
+        for id in 0..self.watches.len() {
+            let is_known = |it: &mut (u64, Change)| revision(Some(it.1.revision)) <= known;
+            while let Some((step, change)) = self.watches[id].deliveries.pop_front_if(is_known) {
+                let delivered = (revision(Some(change.revision)), describe(&change.events));
+                let expected =
+                    self.next_change(&self.watches[id]).map(|(revision, _, text)| (revision, text));
+                if expected.as_ref() != Some(&delivered) {
+                    let [delivered, expected] = [Some(delivered), expected].map(|change| {
+                        change.map_or("none".to_owned(), |(revision, text)| {
+                            format!("revision {revision} ({text})")
+                        })
+                    });
+                    return Err(WATCH_MISSES_NOTHING.broken(format!(
+                        "in step {step}, watch {id} delivers {delivered}, but its next change is {expected}"
+                    )));
+                }
+                self.watches[id].position = delivered.0;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the revision, the time and the events of the first change that a watch owes.
+    pub fn next_change(&self, watch: &WatchRecord) -> Option<(u64, u64, String)> {
+        self.revisions.range(watch.position + 1..).find_map(|(revision, (at_ms, events))| {
+            let watched = events
+                .iter()
+                .filter(|(keyspace, event)| watch.covers(keyspace, event.key.as_str()));
+            let text = describe(watched.map(|(_, event)| event));
+            (!text.is_empty()).then_some((*revision, *at_ms, text))
+        })
+    }
+
+    pub fn watched_entries(&self, watch: &WatchRecord) -> impl Iterator<Item = &Entry> {
+        let keys = self.keys.keys().filter(|(keyspace, key)| watch.covers(keyspace, key));
+        keys.filter_map(|key| self.entry_at(key, u64::MAX))
+    }
+}
+
+impl WatchRecord {
+    fn covers(&self, keyspace: &str, key: &str) -> bool {
+        self.keyspace == keyspace && key.starts_with(&self.prefix)
+    }
+}
+
+/// Leaves out the deadlines: the log has them in log time, and a program gets the time of day.
+fn describe<'a>(events: impl IntoIterator<Item = &'a Event>) -> String {
+    let texts = events.into_iter().map(|Event { kind, key, entry }| match entry {
+        Some(entry) => format!("{} {key} = {:?} as {}", kind.as_str(), entry.value, entry.version),
+        None => format!("{} {key}", kind.as_str()),
+    });
+    Vec::from_iter(texts).join(", ")
+}

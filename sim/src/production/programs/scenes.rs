@@ -1,0 +1,159 @@
+//! Events that would give the history another meaning, and so happen before or after it.
+
+use std::time::Duration;
+
+use madsim::time::{sleep, timeout};
+use plimsoll::{Actor, ListQuery, LockOptions, Plimsoll, Result, StoreHandle, Ttl, WatchQuery};
+
+use super::faults::links_of;
+use super::program::{Program, SECOND};
+use crate::production::event_log::EventKind;
+use crate::production::remote_clients::has_reason;
+use crate::promises::{
+    LATER_WRITE_WINS, LOCK_FOLLOWS_ITS_ENTRY, LOST_FOLDER_IS_NOTICED, NOT_EARLY, NOT_LATE,
+    POSITION_IS_RIGHT,
+};
+
+const MINUTE: Duration = Duration::from_mins(1);
+
+impl Program {
+    async fn open_and_write(&self) -> Result<(Plimsoll, StoreHandle)> {
+        let engine = Plimsoll::open(self.config()).await?;
+        let store = engine.store("app:locks").await?;
+        store.set("kept", true, None).await?;
+        Ok((engine, store))
+    }
+
+    /// Sets the clock forward under a node. For the rest of the run, log time lags behind it.
+    pub(super) async fn step_the_clock(self) -> Result<()> {
+        let (engine, store) = self.open_and_write().await?;
+        let stores = [store, engine.store("app:memory").await?];
+        for store in &stores {
+            store.set("brief", true, Ttl::from_ms(20_000)?).await?;
+        }
+        self.log(EventKind::Major, format_args!("sets the clock forward by an hour"));
+        self.shared.computers.kernel().clock_step += 60 * MINUTE;
+        sleep(SECOND).await;
+        for store in &stores {
+            if !store.has("brief").await? {
+                self.fail(
+                    NOT_EARLY
+                        .broken(format!("a step of the clock expires an entry of {}", store.id())),
+                );
+            }
+        }
+        engine.close().await;
+        Ok(())
+    }
+
+    /// Runs on each computer of a cluster. The first writes behind a partition, and the second does so later.
+    pub(super) async fn write_on_both_sides(self) -> Result<()> {
+        let (engine, proxy) = (Plimsoll::open(self.config()).await?, &self.shared.computers.proxy);
+        let stores = [engine.store("app:durable").await?, engine.store("app:volatile").await?];
+        proxy.end_faults();
+        sleep(self.shared.recovery_time()).await;
+        proxy.set_blocked_links(links_of(0));
+        sleep(SECOND * u32::from(self.computer)).await;
+        for store in stores.iter().filter(|_| self.computer < 2) {
+            store.set("written", i64::from(self.computer), None).await?;
+            match self.computer {
+                0 => store.set("deleted", true, None).await?,
+                _ => _ = store.delete("deleted", None).await?,
+            }
+        }
+        sleep(SECOND * u32::from(3 - self.computer)).await;
+        proxy.end_faults();
+        sleep(self.shared.recovery_time()).await;
+        for store in &stores {
+            let found = (store.get("written").await?, store.has("deleted").await?);
+            if found != (Some(1.into()), false) {
+                self.fail(LATER_WRITE_WINS.broken(format!("{} has {found:?}", store.id())));
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists beside a write, as a client with restricted rights, whose page takes several requests.
+    pub(super) async fn list_and_watch(self) -> Result<()> {
+        let ((_engine, writer), (client, _)) =
+            (self.open_and_write().await?, self.open_and_write().await?);
+        let reader = client
+            .as_actor(Actor::new("reader").with_group("restricted"))
+            .store("app:locks")
+            .await?;
+        let query = ListQuery::new().prefix("page/").limit(2);
+        for round in -10..0_i64 {
+            writer.set(&format!("page/hidden{round}"), round, None).await?;
+            let write = async {
+                sleep(self.up_to(10)).await;
+                writer.set("page/a", round, None).await
+            };
+            let (page, ()) = tokio::try_join!(reader.read_page(&query), write)?;
+            let mut seen = page.found.items;
+            let mut watch =
+                reader.watch(&WatchQuery { prefix: "page/".into(), after: page.position }).await?;
+            writer.set("page/hidden", round, None).await?;
+            while let Ok(Some(change)) = watch.next(Some(SECOND / 5)).await {
+                seen.extend(change.events.into_iter().flat_map(|it| it.entry));
+            }
+            if seen.last().map(|it| &it.value) != Some(&round.into())
+                || seen.iter().any(|it| it.key.as_str() != "page/a")
+            {
+                self.fail(POSITION_IS_RIGHT.broken(format!(
+                    "after the write of {round}, a list and the watch after it show {seen:?}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes locks, entries and the folder away from two engines: one has the node, one is its client.
+    pub(super) async fn take_things_away(self) -> Result<()> {
+        let ((engine, first), (_other, second)) =
+            (self.open_and_write().await?, self.open_and_write().await?);
+        let (stores, memory) = ([&first, &second], engine.store("app:memory").await?);
+        let root = self.shared.computers.files(0).open("/").expect("the root exists");
+        memory.set("brief", true, Ttl::from_ms(20_000)?).await?;
+        for cause in ["delete", "overwrite", "sleep", "move of the folder"] {
+            let lock = self.pick(&stores).lock(cause, LockOptions::default().ttl(MINUTE)).await?;
+            let lost = tokio::spawn(async move { lock.lost().await });
+            sleep(self.up_to(self.pick(&[5, 1_000]))).await;
+            self.log(EventKind::Major, format_args!("ends a lock by a {cause}"));
+            match cause {
+                "delete" => _ = first.delete(cause, None).await?,
+                "overwrite" => first.set(cause, true, None).await?,
+                "sleep" => self.shared.computers.kernel().slept += 2 * MINUTE,
+                _ => root.rename_at("data", "moved").expect("the folder exists"),
+            }
+            if timeout(2 * SECOND, lost).await.is_err() {
+                self.fail(
+                    LOCK_FOLLOWS_ITS_ENTRY.broken(format!("a holder does not notice a {cause}")),
+                );
+            }
+        }
+        if memory.has("brief").await? {
+            self.fail(NOT_LATE.broken("an entry of a memory store outlasts a sleep"));
+        }
+
+        sleep(SECOND).await;
+        for store in stores {
+            let results = [store.set("kept", false, None).await, store.has("kept").await.map(drop)];
+            let is_named =
+                results.iter().all(|it| it.as_ref().is_err_and(|it| has_reason(it, "folder_lost")));
+            if !is_named || root.open_at("data").is_ok() {
+                self.fail(
+                    LOST_FOLDER_IS_NOTICED.broken(format!("a write and a read return {results:?}")),
+                );
+            }
+        }
+        root.rename_at("moved", "data").expect("the folder exists");
+        sleep(self.shared.recovery_time()).await;
+        for store in stores {
+            store.set("new", true, None).await?;
+            if store.get("kept").await? != Some(true.into()) {
+                self.fail(LOST_FOLDER_IS_NOTICED.broken("the folder is back, but not its data"));
+            }
+        }
+        Ok(())
+    }
+}

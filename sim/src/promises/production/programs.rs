@@ -1,0 +1,61 @@
+//! Promises to a program that embeds the engine. Checked in the folder `programs`.
+
+use super::Promise;
+
+pub(crate) const PROGRAMS_ARE_SERVED: Promise = Promise {
+    name: "programs are served",
+    sentence: "without a fault that concerns it, a program's calls succeed, and it gets and keeps a free lock",
+};
+
+pub(crate) const CALLS_END: Promise =
+    Promise { name: "calls end", sentence: "each call of a program returns, also during a fault" };
+
+pub(crate) const EXECUTED_ONCE: Promise = Promise {
+    name: "executed once",
+    sentence: "a write that succeeds is executed once, one in doubt at most once, and one that fails never",
+};
+
+pub(crate) const POSITION_IS_RIGHT: Promise = Promise {
+    name: "position is right",
+    sentence: "a read returns what the store had at the position that it names",
+};
+
+pub(crate) const DEADLINE_IS_REPORTED: Promise = Promise {
+    name: "deadline is reported",
+    sentence: "`expires_at` is the time of day at which the time to live ends",
+};
+
+pub(crate) const WATCH_MISSES_NOTHING: Promise = Promise {
+    name: "watch misses nothing",
+    sentence: "a watch delivers each change of its keys once and in order",
+};
+
+pub(crate) const WATCH_GOES_ON: Promise = Promise {
+    name: "watch goes on",
+    sentence: "a watch ends only with its engine, or if a fault or its reader has left it behind the kept changes",
+};
+
+pub(crate) const LOCK_FOLLOWS_ITS_ENTRY: Promise = Promise {
+    name: "lock follows its entry",
+    sentence: "a lock ends before its entry expires, and its holder soon learns of any loss",
+};
+
+pub(crate) const REPLICA_KEEPS_WRITES: Promise = Promise {
+    name: "replica keeps writes",
+    sentence: "the programs of a folder read each other's acknowledged CRDT writes, and no rejected ones",
+};
+
+pub(crate) const LATER_WRITE_WINS: Promise = Promise {
+    name: "later write wins",
+    sentence: "after a partition, all programs read the later of two CRDT writes, also if it is a delete",
+};
+
+pub(crate) const CLOSE_FREES_EVERYTHING: Promise = Promise {
+    name: "close frees everything",
+    sentence: "an engine that has ended keeps no lock and no file",
+};
+
+pub(crate) const LOST_FOLDER_IS_NOTICED: Promise = Promise {
+    name: "lost folder is noticed",
+    sentence: "while the data folder is gone, the calls of a program that has written fail, and create no new one",
+};
