@@ -26,6 +26,7 @@ use crate::core::kv::StateMachine;
 use crate::core::storage::{HardState, SnapshotMeta};
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::limits::REVISION_MAX;
 
 /// Content of a snapshot: the complete state of a member at one log index.
 #[derive(Clone, Debug)]
@@ -105,6 +106,9 @@ impl SnapshotState {
         // that the snapshot covers. The strings name the expected item in error messages.
         let cluster = ClusterId(reader.fixed("a cluster id")?);
         let index = reader.unsigned("an index")?;
+        if index > REVISION_MAX {
+            return Err(reader.expected("an index"));
+        }
         let term = reader.unsigned("a term")?;
 
         // The configuration holds only the ids of the voters and learners. Their names and

@@ -280,7 +280,7 @@ impl LogContent {
 
         // The entries may overwrite the end of the log, as after a leader change, but leave no gap.
         let Some(first) = batch.entries.first() else { return Ok(()) };
-        if first.index > self.last_entry().index + 1 {
+        if first.index - 1 > self.last_entry().index {
             return Err("entries are missing before a batch");
         }
         self.truncate_after(first.index - 1);

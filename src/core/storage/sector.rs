@@ -22,6 +22,7 @@ use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::disk::SECTOR_BYTES;
+use crate::core::types::limits::REVISION_MAX;
 
 /// Format version of all files.
 pub(super) const FORMAT_VERSION: u8 = 1;
@@ -124,6 +125,9 @@ pub(super) fn classify(sector: &[u8], segment_number: u64, index: u32) -> Sector
         first_sector: read_field(sector, FIRST_SECTOR_FIELD) as u32,
         last_sector: read_field(sector, LAST_SECTOR_FIELD) as u32,
     };
+    if batch.number > REVISION_MAX {
+        return Sector::Damaged("its batch number is too large");
+    }
     let is_within_batch = (batch.first_sector..=batch.last_sector).contains(&index);
     // All sectors of a batch are full, except that the last one may hold as little as one byte.
     let is_last_sector = index == batch.last_sector;

@@ -329,6 +329,8 @@ fn summarize_segment(
         SegmentEnd::Sealed
     } else if torn_batch.is_some() {
         SegmentEnd::Torn(next_sector)
+    } else if next_sector == file.sector_count() {
+        return Err(file.damaged(next_sector - 1, "the segment is full, but has no end marker"));
     } else {
         SegmentEnd::Open(next_sector)
     };

@@ -104,6 +104,8 @@ pub const CLIENT_SESSIONS_MAX: usize = 10_000;
 pub const SESSION_REPLIES_MAX: u64 = 1_024;
 
 /// Maximum revision in a snapshot: half of `u64::MAX`, so that later writes cannot overflow it.
+///
+/// It also limits the log index of a snapshot, and the number of a batch in the log.
 pub const REVISION_MAX: u64 = u64::MAX >> 1;
 
 /// Greatest fencing token at which a restored cluster continues.
