@@ -4,6 +4,7 @@
 //! test` runs the corpora without cargo-fuzz.
 #![allow(clippy::unwrap_used)]
 
+pub mod memory;
 pub mod snapshots;
 #[allow(dead_code, reason = "the tests use more of them")]
 #[path = "../../tests/support"]

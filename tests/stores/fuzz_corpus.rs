@@ -10,8 +10,13 @@ use std::panic::catch_unwind;
 use std::path::{Path, PathBuf};
 
 /// Limits on the total number and size of corpus files, to keep the repository small.
-const FILES_MAX: usize = 120;
+const FILES_MAX: usize = 160;
 const BYTES_MAX: u64 = 200 << 10;
+
+#[test]
+fn client_frame() {
+    run("client_frame", targets::client_frame::run);
+}
 
 #[test]
 fn codec() {
@@ -47,6 +52,16 @@ fn gossip() {
 }
 
 #[test]
+fn history() {
+    run("history", targets::history::run);
+}
+
+#[test]
+fn http() {
+    run("http", targets::http::run);
+}
+
+#[test]
 fn lua_script() {
     run("lua_script", targets::lua_script::run);
 }
@@ -54,6 +69,16 @@ fn lua_script() {
 #[test]
 fn lua_value() {
     run("lua_value", targets::lua_value::run);
+}
+
+#[test]
+fn raft_message() {
+    run("raft_message", targets::raft_message::run);
+}
+
+#[test]
+fn storage() {
+    run("storage", targets::storage::run);
 }
 
 #[test]

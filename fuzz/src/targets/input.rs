@@ -1,5 +1,7 @@
 //! Reads choices from the fuzzer's input. Bytes past the end read as zero.
 
+use bytes::Bytes;
+
 /// Unread part of the input.
 #[derive(Clone, Copy)]
 pub struct Input<'a>(&'a [u8]);
@@ -50,4 +52,14 @@ impl<'a> Input<'a> {
     pub fn word(&mut self) -> u64 {
         u64::from_le_bytes(std::array::from_fn(|_| self.byte()))
     }
+}
+
+/// Splits the input at each `||`. Unlike a length, a separator stays valid when a part grows.
+pub fn parts(mut bytes: &[u8]) -> impl Iterator<Item = Bytes> {
+    std::iter::from_fn(move || {
+        let end = bytes.windows(2).position(|pair| pair == b"||").unwrap_or(bytes.len());
+        let part = (!bytes.is_empty()).then(|| Bytes::copy_from_slice(&bytes[..end]));
+        bytes = bytes.get(end + 2..).unwrap_or_default();
+        part
+    })
 }

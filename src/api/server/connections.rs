@@ -9,7 +9,7 @@ use std::time::Duration;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use hyper_util::server::conn::auto;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -17,10 +17,13 @@ use tokio::time::{sleep, sleep_until, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::budget::Budget;
-use super::caller::GRACE_TIME;
+use super::caller::{Caller, GRACE_TIME, Shared};
 use super::executor::{Calls, TURN_BYTES};
 use super::router::{Peer, Router};
+use super::tokens::Callers;
+use super::{Origins, Reporter, StoreHandle, Stores, grpc};
 use crate::adapters::fork::Marked;
+use crate::core::policy::Actor;
 use crate::core::types::error::{Error, ErrorKind};
 use crate::core::types::limits::{
     CLIENT_REQUESTS_MAX, CONNECTIONS_MAX, HANDSHAKE_MS_MAX, HTTP_HEAD_BYTES_MAX, SERVER_IDLE_MS_MAX,
@@ -85,6 +88,21 @@ pub(super) async fn serve(
     let all_ended = async { while served.join_next().await.is_some() {} };
     _ = timeout(GRACE_TIME + FLUSH_TIME, all_ended).await;
     served.shutdown().await;
+}
+
+/// Serves one store on one connection, without a socket or tokens. For the fuzz target `http`.
+pub async fn serve_stream(store: StoreHandle, stream: DuplexStream) -> Result<(), Error> {
+    let (stores, (_running, stopped)) = (Stores::One(store), watch::channel(()));
+    let shared = Arc::new(Shared::new(None, Arc::default(), stopped.clone())?);
+    let caller = Arc::new(Caller::new(&stores, Actor::anonymous(), shared));
+    let (_, callers) = watch::channel(Callers::Anonymous(caller));
+    let (services, _) = grpc::Services::new(stores).await;
+    let reporter = Reporter::new(String::new(), Arc::default());
+    let router = Arc::new(Router::new(callers, Origins(Vec::new()), services, reporter));
+    let address = ([127, 0, 0, 1], 0).into();
+    let peer = Arc::new(Peer { address, budget: Budget::new(Arc::default()), rejection: None });
+    Connection { router, peer, stopped }.serve_requests(stream).await;
+    Ok(())
 }
 
 impl Connection {

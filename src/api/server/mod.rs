@@ -73,6 +73,8 @@ use crate::stores::config::GrpcOptions;
 use crate::stores::engine::Plimsoll;
 use crate::stores::store::StoreHandle;
 use caller::Shared;
+#[doc(hidden)]
+pub use connections::serve_stream;
 use cors::Origins;
 use credentials::{Credentials, Sources};
 use report::Reporter;

@@ -105,6 +105,13 @@ impl Frame {
     }
 }
 
+/// Panics if the bytes decode to a frame that does not round-trip. For the fuzz target `raft_message`.
+pub fn assert_frame_round_trips(bytes: Bytes) {
+    if let Ok(frame) = Frame::decode(bytes) {
+        assert_eq!(Frame::decode(frame.encode()), Ok(frame));
+    }
+}
+
 fn write_join_request(writer: &mut Writer, request: &JoinRequest) {
     write_member(writer, &request.member);
     request.metadata.write(writer);

@@ -87,6 +87,8 @@ pub use driver_inbox::DetailedStatus;
 use driver_inbox::Input;
 use events::NODE;
 use format::FormatPhase;
+#[doc(hidden)]
+pub use frames::assert_frame_round_trips;
 pub use handle::{NodeHandle, PublishedState};
 #[cfg(feature = "store")]
 pub(crate) use health::Health;

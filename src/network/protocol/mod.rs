@@ -229,6 +229,17 @@ pub(crate) fn read_set<T: Ord>(
     Ok(items.into_keys().collect())
 }
 
+/// Panics if the bytes decode to a frame that does not round-trip. For the fuzz target `client_frame`.
+#[doc(hidden)]
+pub fn assert_frame_round_trips(bytes: bytes::Bytes) {
+    if let Ok(frame) = ClientFrame::decode(bytes.clone()) {
+        assert_eq!(ClientFrame::decode(frame.encode()), Ok(frame));
+    }
+    if let Ok(frame) = NodeFrame::decode(bytes) {
+        assert_eq!(NodeFrame::decode(frame.encode()), Ok(frame));
+    }
+}
+
 /// Returns the remaining time until a deadline, or zero if the deadline has passed.
 pub(crate) fn time_left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
