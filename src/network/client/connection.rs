@@ -379,7 +379,10 @@ impl ConnectionTask {
     }
 
     fn handle_response(&mut self, id: u64, response: ClientResponse) -> ConnectionVerdict {
-        self.lag_ms.store(self.announced_lag_ms, Ordering::Relaxed);
+        // A new connection learns the lag only with such a response, and callers may still read earlier responses.
+        if response.may_have_deadlines() {
+            self.lag_ms.store(self.announced_lag_ms, Ordering::Relaxed);
+        }
 
         // Ignore the response if its request was canceled or has timed out.
         let Some(pending) = self.pending.get_mut(id) else { return ConnectionVerdict::Keep };

@@ -184,6 +184,11 @@ impl NodeFrame {
 }
 
 impl ClientResponse {
+    /// Returns true if a node announces its lag before this response, unless it has done so already.
+    pub(crate) const fn may_have_deadlines(&self) -> bool {
+        matches!(self, Self::Applied { .. } | Self::ReadAtVersion { .. } | Self::Revision { .. })
+    }
+
     /// Returns true if this response ends the request.
     ///
     /// Returns false if more responses to the same request follow: during a watch or a backup.

@@ -58,9 +58,7 @@ impl ResponseQueue {
         crossed!(CLIENT_ANSWER_BYTES_MAX, size_bytes > self.free_bytes.available_permits());
         let permit = reserve_bytes(&self.free_bytes, size_bytes).await?;
 
-        use ClientResponse::{Applied, ReadAtVersion, Revision};
-        let may_have_deadlines =
-            matches!(response, Applied { .. } | ReadAtVersion { .. } | Revision { .. });
+        let may_have_deadlines = response.may_have_deadlines();
 
         // Encode only once the queue has room, because encoding copies the values.
         let bytes = NodeFrame::Response { id, response }.encode();
