@@ -1,5 +1,6 @@
 // Preloaded into a process, this prints its syncs and truncations with their paths. With the variable
 // SHARED_FOLDER, it rejects what the shared folder of a virtual machine does: `sync` of folders or `mode` of sockets.
+// With DISK_FAILS, each sync of a file fails.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -22,6 +23,7 @@ static void print(const char *call, int file) {
 }
 
 int fdatasync(int file) {
+    if (getenv("DISK_FAILS")) return errno = EIO, -1;
     print("sync", file);
     return syscall(SYS_fdatasync, file);
 }

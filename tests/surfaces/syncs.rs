@@ -106,3 +106,16 @@ fn processes_share_a_folder_whose_sockets_have_no_mode() {
     let ran = finish(run.env("SHARED_FOLDER", "mode").env("PROGRAM", PLIMSOLL), script.as_bytes());
     assert_eq!(ran.code, 0, "{}", ran.stderr);
 }
+
+#[test]
+fn reader_shows_nothing_that_the_disk_cannot_sync() {
+    let folder = TempDir::new().unwrap();
+    assert_eq!(
+        finish(&mut command(PLIMSOLL, &folder, &["set", "app:deployments", "k", "v"]), b"").code,
+        0
+    );
+    let mut get = traced(PLIMSOLL, &folder, &["get", "app:deployments", "k"]);
+    assert_eq!(finish(get.env("SHARED_FOLDER", "sync"), b"").code, 0);
+    let ran = finish(get.env("DISK_FAILS", "1"), b"");
+    assert!(ran.stdout.is_empty() && ran.stderr.contains("its last write may be lost"), "{ran:?}");
+}

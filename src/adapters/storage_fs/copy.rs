@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::{LOCK_FILE, disk_error, is_unused, sorted_names, sync_folder};
+use super::{LOCK_FILE, disk_error, is_unused, sorted_names};
 use crate::adapters::system::{self, File};
 use crate::core::storage::{Disk, DiskError, DiskErrorKind, FileRole, IDENTITY, SECTOR_BYTES};
 
@@ -111,7 +111,7 @@ impl FolderCopy {
         if data_file_names(folder)? != names {
             return Ok(None);
         }
-        sync_log_tail(folder, &names);
+        sync_log_tail(folder, &names)?;
         let end = LogEnd::from_files(folder, &files);
         Ok(Some(Self { files, end }))
     }
@@ -182,14 +182,24 @@ fn read_file(path: &Path) -> Result<Bytes, DiskError> {
 /// Makes the last batch durable, because its writer may not have synced it yet. Otherwise, a crash
 /// could remove data that a reader has already shown.
 ///
-/// Failures are ignored: reading must work on a full disk, and the writer detects its own failures.
-fn sync_log_tail(folder: &Path, names: &[String]) {
+/// Only a failure of the device counts: reading must work on a disk that is full or has no syncs.
+fn sync_log_tail(folder: &Path, names: &[String]) -> Result<(), DiskError> {
+    const EIO: i32 = 5;
+    let sync = |path: &Path, sync: fn(&File) -> std::io::Result<()>| match File::open(path)
+        .and_then(|file| sync(&file))
+    {
+        Err(error) if cfg!(unix) && error.raw_os_error() == Some(EIO) => {
+            Err(disk_error("syncing", path, &error))
+        }
+        _ => Ok(()),
+    };
     for name in names.iter().rev().filter(|name| is_segment(name)).take(2) {
-        let _ = File::open(folder.join(name)).and_then(|file| file.sync_data());
+        sync(&folder.join(name), File::sync_data)?;
     }
     if !names.is_empty() {
-        let _ = sync_folder(folder);
+        sync(folder, File::sync_all)?;
     }
+    Ok(())
 }
 
 impl Disk for FolderCopy {

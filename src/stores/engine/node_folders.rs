@@ -262,6 +262,10 @@ async fn lock(
 pub(super) fn read_error(folder: &Path, error: DiskError) -> Error {
     match storage_fs::read_refusal(folder) {
         Some(cause) => permission_error(folder, "can't be read", &cause),
+        None if error.what.starts_with("syncing") => Error::unavailable(format!(
+            "the disk failed, so its last write may be lost: {}; try again, or copy the data folder to another disk",
+            error.what
+        )),
         None => storage_error(&StorageError::Disk(error)),
     }
 }

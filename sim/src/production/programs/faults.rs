@@ -72,12 +72,11 @@ impl Faults {
             F::Sleep => computers.kernel().slept += std::mem::take(&mut length),
             F::FullDisk => files.lock().is_full = true,
             F::SlowDisk => _ = self.shared.lock().disk_delays.insert(computer, length / 30),
-            F::CrashInRaftWrite | F::RaftSyncError | F::DiskError => {
+            F::RaftSyncError => files.lock().failing_syncs = rng.pick(&[1, 1, u64::MAX]),
+            F::CrashInRaftWrite | F::DiskError => {
                 for disk in files.lock().disks() {
-                    match kind {
-                        _ if rng.chance(300_000) => {}
-                        F::RaftSyncError => disk.fail_next_sync(),
-                        _ => disk.stop_after(disk.operations() + rng.below(8)),
+                    if rng.chance(700_000) {
+                        disk.stop_after(disk.operations() + rng.below(8));
                     }
                 }
             }
@@ -126,12 +125,11 @@ impl Faults {
                 FaultKind::FullDisk => files.is_full = false,
                 FaultKind::SlowDisk => _ = self.shared.lock().disk_delays.remove(&computer),
                 FaultKind::Partition => self.block_links(),
-                FaultKind::RaftSyncError | FaultKind::DiskError => {
-                    files.disks().into_iter().for_each(|it| it.end_faults())
-                }
+                FaultKind::RaftSyncError => files.failing_syncs = 0,
+                FaultKind::DiskError => files.disks().into_iter().for_each(|it| it.end_faults()),
                 _ => {}
             }
-            if kind == FaultKind::CrashInRaftWrite || files.is_read_only() {
+            if kind == FaultKind::CrashInRaftWrite {
                 drop(files);
                 self.cut_power(computer, Duration::ZERO);
             }

@@ -13,6 +13,7 @@ use crate::world::cut_power;
 
 type Inode = u64;
 const ROOT: Inode = 0;
+const EIO: i32 = 5;
 /// Files that lie outside the `MemDisk`, which can't shorten a file. No fault touches them.
 const NOTES: [&str; 3] = ["lock", "server", "secret"];
 
@@ -27,6 +28,8 @@ pub(super) struct FileSystem {
     descriptors: BTreeMap<u64, (ProcessId, Option<Inode>)>,
     last_number: u64,
     pub is_full: bool,
+    /// Number of syncs that will fail. Their data stays for a later one, as in the cache of a device.
+    pub failing_syncs: u64,
 }
 
 #[derive(Debug, Default)]
@@ -76,11 +79,6 @@ impl FileSystem {
         self.folders.values_mut().map(|it| &mut it.disk).filter(|disk| disk.bytes() > 0).collect()
     }
 
-    /// Returns true if the disk needs a reboot, as on Linux after a failed sync of a folder.
-    pub fn is_read_only(&self) -> bool {
-        self.folders.values().any(|it| it.disk.has_folder_sync_failed())
-    }
-
     pub fn has_lock(&self, process: ProcessId) -> bool {
         self.descriptors.values().any(|(owner, lock)| *owner == process && lock.is_some())
     }
@@ -121,7 +119,7 @@ impl Open {
     /// The destructors of a killed process still run, and must change nothing.
     fn writable(&self) -> Result<MutexGuard<'_, FileSystem>> {
         let system = self.files.lock();
-        let may_write = system.descriptors.contains_key(&self.number) && !system.is_read_only();
+        let may_write = system.descriptors.contains_key(&self.number);
         may_write.then_some(system).ok_or(ErrorKind::ReadOnlyFilesystem.into())
     }
 
@@ -188,6 +186,10 @@ impl Descriptor for Open {
 
     fn sync(&self) -> Result<()> {
         let mut system = self.writable()?;
+        if let Some(left) = system.failing_syncs.checked_sub(1) {
+            system.failing_syncs = left;
+            return Err(Error::from_raw_os_error(EIO));
+        }
         let Ok(folder) = system.folder(self.inode) else {
             return self.on_disk(&mut system, MemDisk::sync);
         };
@@ -252,6 +254,6 @@ fn io_error(error: DiskError) -> Error {
     match error.kind {
         DiskErrorKind::NotFound => ErrorKind::NotFound.into(),
         DiskErrorKind::Full => ErrorKind::StorageFull.into(),
-        _ => Error::other("input/output error"),
+        _ => Error::from_raw_os_error(EIO),
     }
 }

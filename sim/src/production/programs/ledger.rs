@@ -174,6 +174,7 @@ impl Ledger {
                 }
                 (entry, _) if entry.map(|it| it.version) == found => {}
                 (entry, _) => {
+                    let entry = entry.map(|it| it.version);
                     return Err(POSITION_IS_RIGHT.broken(format!(
                         "request {request} finds {found:?} at revision {position}, when the key had {entry:?}"
                     )));
