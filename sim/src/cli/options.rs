@@ -13,6 +13,7 @@ use crate::trace::Filter;
 
 /// Number of seeds to run if the command line sets no limit.
 const DEFAULT_SEED_COUNT: u64 = 20;
+const DEFAULT_RUN_TIME: Duration = Duration::from_mins(3);
 const DEFAULT_SHRINK_TIME: Duration = Duration::from_secs(30);
 /// Version of the program, with the commit of its sources if the build knew it.
 pub(super) const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), env!("PLIMSOLL_SIM_COMMIT"));
@@ -35,9 +36,10 @@ pub(super) struct Options {
     /// Keep running new seeds for this duration, such as 90s, 10m or 2h.
     #[arg(long = "for", value_parser = parse_duration)]
     pub duration: Option<Duration>,
-    /// Report a run that takes longer than this as a failure, and stop.
-    #[arg(long, value_name = "TIME", default_value = "3m", value_parser = parse_duration)]
-    pub timeout: Duration,
+    /// Report a run that takes longer than this as a failure, and stop. The default is 3m, and none
+    /// with --trace.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    timeout: Option<Duration>,
     /// Continue after a failure.
     #[arg(long)]
     pub keep_going: bool,
@@ -117,6 +119,11 @@ impl Options {
     pub fn shrink_time(&self) -> Option<Duration> {
         let is_wanted = !self.no_shrink && !self.trace && self.replay.is_none();
         self.shrink.or(is_wanted.then_some(DEFAULT_SHRINK_TIME))
+    }
+
+    /// Returns the time for one run. The reader of a trace may take any time.
+    pub fn run_time(&self) -> Duration {
+        self.timeout.unwrap_or(if self.trace { Duration::MAX } else { DEFAULT_RUN_TIME })
     }
 
     /// Returns true if a run gets a page even if it passes.

@@ -126,7 +126,7 @@ pub(super) fn run_jobs<S: Simulator>(
                 let label =
                     (format!("{name}, or a smaller form of it"), format!("{command} --no-shrink"));
                 let time =
-                    options.shrink_time().unwrap_or_default().saturating_add(options.timeout);
+                    options.shrink_time().unwrap_or_default().saturating_add(options.run_time());
                 let drawing = watched(options, label, time, || simulator.draw(&job, &report));
                 totals.lacks_page |= !drawing.publish(S::KIND, options);
             }

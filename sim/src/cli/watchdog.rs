@@ -20,9 +20,11 @@ pub(super) fn watched<T>(
 ) -> T {
     let alarm = ALARM.get().unwrap_or_else(|| Box::leak(Box::default()));
     ALARM.set(Some(alarm));
-    // The reader of a trace may take any time.
-    let limit =
-        if options.trace { Duration::MAX } else { options.timeout.saturating_add(extra_time) };
+    let limit = options.run_time().saturating_add(extra_time);
+    let command = match options.run_time() {
+        Duration::MAX => command,
+        time => format!("{command} --timeout {}s", time.as_secs()),
+    };
     let ((_running, ended), as_json) = (channel::<()>(), options.json);
     std::thread::spawn(move || {
         // Ticks leave out the time for which the process was stopped.

@@ -428,6 +428,9 @@ impl ClientHistory {
         // A version has the form `<epoch>-<revision>`. Revision 12 becomes `v12` in the first
         // epoch, and `e2.v12` in the second epoch. The word "version" is then redundant.
         let mut text = text.replace("(version ", "(");
+        if self.lacks_log_positions {
+            text = text.replace("until 0", "with a TTL");
+        }
         for (index, epoch) in self.epochs().iter().enumerate() {
             let prefix = if index == 0 { "v".to_owned() } else { format!("e{}.v", index + 1) };
             text = text.replace(&format!("{epoch:016x}-"), &prefix);

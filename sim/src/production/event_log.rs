@@ -98,6 +98,7 @@ impl EventLog {
     /// Records the arrival of a message of Raft if the run is drawn. This is no step either.
     pub fn observe_message(&mut self, node: u8, envelope: &Envelope) {
         let time = self.step_and_time();
+        self.last_time = time;
         let Some(recording) = &mut self.recording else { return };
         // The ids are random. A node is known from the first message that it receives.
         self.hosts.insert(envelope.to, node);

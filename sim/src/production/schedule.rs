@@ -91,6 +91,11 @@ impl FromStr for Schedule {
                 "{line:?} is no setting, and no fault such as `slot 30: kill node=n1 seed=7`"
             ));
         }
+        let is_foreign =
+            |fault: &&Fault| FaultKind::of_scenario(has_programs).all(|it| it != fault.kind);
+        if let Some(fault) = faults.iter().find(is_foreign) {
+            return Err(format!("this scenario has no fault {}", fault.kind.as_str()));
+        }
         Ok(Self {
             has_programs,
             seed: seed.ok_or("the line `seed N` is missing")?,

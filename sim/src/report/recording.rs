@@ -266,9 +266,8 @@ impl Recording {
         }
         why.bars.push(bar("the check fails", end));
         why.reasons.push(match witnesses {
-            [] => "the check names no earlier event; look at the faults and at the last events"
-                .to_owned(),
-            _ => format!("but then: {headline}"),
+            [] => "the check names no earlier event".to_owned(),
+            _ => format!("the check finds: {headline}"),
         });
         why
     }
@@ -359,7 +358,7 @@ mod tests {
         let expected = [
             "at 0.000001 s, n1 has saved a snapshot up to index 4",
             "at 0.000004 s, n1 is killed",
-            "but then: n1 lacks a snapshot",
+            "the check finds: n1 lacks a snapshot",
         ];
         assert_eq!(reasons(&violation), expected);
     }

@@ -180,7 +180,8 @@ impl Program {
                 Err(error) if is_in_doubt(&error) || is_temporary(&error) => error,
                 result => return result,
             };
-            let details = format!("resolving {what} fails: {error}");
+            let details =
+                format!("resolving {what} fails with the outcome {:?}: {error}", error.outcome());
             if has_reason(&error, "forgotten") {
                 // A session keeps far more writes than a program has in doubt.
                 if !self.shared.lock().has_evicted_session {

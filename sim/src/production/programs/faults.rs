@@ -38,7 +38,7 @@ impl Faults {
         let needs_network =
             matches!(kind, F::Partition | F::CutConnections | F::SilenceConnections);
         let seat = self.pick_seat(computer, rng.chance(600_000), &mut rng);
-        if computer > REMOTE || (needs_network && !self.shared.is_cluster()) {
+        if computer > REMOTE || ((needs_network || computer > 0) && !self.shared.is_cluster()) {
             return;
         }
         // The longest faults outlast the timeout of a call.
@@ -46,7 +46,9 @@ impl Faults {
         let mut length = Duration::from_millis(rng.between(shortest_ms, longest_ms));
         if matches!(kind, F::KillProcess | F::CloseNode | F::Pause) {
             let Some(seat) = seat else { return };
-            self.record(fault, &format!(" of program {seat}"));
+            let time =
+                if kind == F::CloseNode { String::new() } else { format!(" for {length:?}") };
+            self.record(fault, &format!(" of program {seat}{time}"));
             return match kind {
                 F::KillProcess => self.kill(seat, length),
                 F::Pause => self.pause(seat, length),

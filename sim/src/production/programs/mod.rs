@@ -163,7 +163,8 @@ impl Run {
         let mut state = self.shared.lock();
         state.event_log.add(None, EventKind::Major, format_args!("end of the run"));
         state.ledger.check_up_to(u64::MAX)?;
-        state.clients.finish()
+        let hint = "this check knows no deadlines: if an entry has expired, the call that still finds it is the wrong one";
+        state.clients.finish().map_err(|violation| violation.with_details(hint))
     }
 
     fn start_proxy(&self) {

@@ -118,7 +118,7 @@ impl Program {
             let lock = self.pick(&stores).lock(cause, LockOptions::default().ttl(MINUTE)).await?;
             let lost = tokio::spawn(async move { lock.lost().await });
             sleep(self.up_to(self.pick(&[5, 1_000]))).await;
-            self.log(EventKind::Major, format_args!("ends a lock by a {cause}"));
+            self.log(EventKind::Major, format_args!("ends a lock by the {cause}"));
             match cause {
                 "delete" => _ = first.delete(cause, None).await?,
                 "overwrite" => first.set(cause, true, None).await?,
@@ -127,7 +127,7 @@ impl Program {
             }
             if timeout(2 * SECOND, lost).await.is_err() {
                 self.fail(
-                    LOCK_FOLLOWS_ITS_ENTRY.broken(format!("a holder does not notice a {cause}")),
+                    LOCK_FOLLOWS_ITS_ENTRY.broken(format!("a holder does not notice the {cause}")),
                 );
             }
         }

@@ -38,13 +38,15 @@ impl AppliedCommands {
             return Ok(());
         }
         Err(APPLIED_ONCE.broken(format!(
-            "at index {index}, the first node applied {:?} of term {} with the outcome {:?}, \
-             and {} applied {:?} of term {term} with the outcome {:?}",
+            "at index {index}, the first node applied {:?} of term {} at {:?} with the outcome {:?}, \
+             and {} applied {:?} of term {term} at {:?} with the outcome {:?}",
             first.command.action,
             first.term,
+first.log_time,
             first.outcome.reply,
             NodeName(node),
             applied.command.action,
+applied.log_time,
             applied.outcome.reply
         )))
     }
