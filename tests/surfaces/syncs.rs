@@ -15,8 +15,8 @@ use crate::support::wait::wait_until;
 
 const SEGMENT: &str = "log-0000000000000001";
 const EXPECTED: &str = "\
-open: sync .
-sync ./parent
+open: sync ./parent
+sync .
 file: sync ./parent/data/SEGMENT
 names: sync ./parent/data
 copy: sync ./parent/data/SEGMENT
@@ -41,6 +41,8 @@ fn traced(program: impl AsRef<OsStr>, folder: &TempDir, arguments: &[&str]) -> C
 
 fn use_files() {
     let folder = Path::new("parent/data");
+    // An earlier start has ended before its first sync.
+    std::fs::create_dir("parent").unwrap();
     eprint!("open: ");
     let mut disk = FsDisk::open(folder).unwrap();
     disk.write(SEGMENT, 0, &[1; 512]).unwrap();

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::{LOCK_FILE, disk_error, is_unused, sorted_names};
+use super::{LOCK_FILE, disk_error, is_failure_of_device, is_unused, sorted_names};
 use crate::adapters::system::{self, File};
 use crate::core::storage::{Disk, DiskError, DiskErrorKind, FileRole, IDENTITY, SECTOR_BYTES};
 
@@ -184,13 +184,10 @@ fn read_file(path: &Path) -> Result<Bytes, DiskError> {
 ///
 /// Only a failure of the device counts: reading must work on a disk that is full or has no syncs.
 fn sync_log_tail(folder: &Path, names: &[String]) -> Result<(), DiskError> {
-    const EIO: i32 = 5;
     let sync = |path: &Path, sync: fn(&File) -> std::io::Result<()>| match File::open(path)
         .and_then(|file| sync(&file))
     {
-        Err(error) if cfg!(unix) && error.raw_os_error() == Some(EIO) => {
-            Err(disk_error("syncing", path, &error))
-        }
+        Err(error) if is_failure_of_device(&error) => Err(disk_error("syncing", path, &error)),
         _ => Ok(()),
     };
     for name in names.iter().rev().filter(|name| is_segment(name)).take(2) {

@@ -71,6 +71,9 @@ impl FsDisk {
     pub fn open_within(folder: &Path, patience: &Patience) -> Result<Self, DiskError> {
         create_folder(folder)?;
         let locked = lock::acquire(folder, patience)?;
+        if is_unused(folder) {
+            sync_path(folder)?;
+        }
         Ok(Self { files: BTreeMap::new(), buffer: Vec::new(), locked: Arc::new(locked) })
     }
 
@@ -219,7 +222,7 @@ pub fn is_refusal(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)
 }
 
-/// Creates a folder and its missing parents. Each is private and is synced in its parent folder.
+/// Creates a folder and its missing parents. Each is private.
 fn create_folder(folder: &Path) -> Result<(), DiskError> {
     if system::is_folder(folder) {
         return Ok(());
@@ -228,22 +231,31 @@ fn create_folder(folder: &Path) -> Result<(), DiskError> {
     if let Some(parent) = parent {
         create_folder(parent)?;
     }
-    // A new folder survives a crash only after its parent is synced. Sync the parent even if another
-    // process has just created the folder, because that process may not have synced yet.
     match system::make_folder(folder) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => {
             Err(disk_error("making", folder, &error))
         }
-        _ => sync_folder(parent.unwrap_or(Path::new("."))),
+        _ => Ok(()),
     }
 }
 
-fn sync_folder(folder: &Path) -> Result<(), DiskError> {
-    if cfg!(windows) {
-        return Ok(());
+/// Makes the whole path of a folder durable. Whoever has created a part of it may have failed before its sync.
+fn sync_path(folder: &Path) -> Result<(), DiskError> {
+    for parent in folder.ancestors().skip(1) {
+        let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
+        // A parent may be unreadable, or lie on a file system without syncs.
+        if let Err(error) = File::open(parent).and_then(|parent| parent.sync_all())
+            && (is_failure_of_device(&error) || error.kind() == ErrorKind::StorageFull)
+        {
+            return Err(disk_error("syncing the names of", parent, &error));
+        }
     }
-    let synced = File::open(folder).and_then(|folder| folder.sync_all());
-    synced.map_err(|error| disk_error("syncing the names of", folder, &error))
+    Ok(())
+}
+
+fn is_failure_of_device(error: &std::io::Error) -> bool {
+    const EIO: i32 = 5;
+    cfg!(unix) && error.raw_os_error() == Some(EIO)
 }
 
 fn disk_error(action: &str, path: &Path, error: &std::io::Error) -> DiskError {
