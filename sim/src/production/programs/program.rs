@@ -37,6 +37,10 @@ pub(super) struct Program {
 
 impl Program {
     pub fn config(&self) -> Config {
+        self.config_with("")
+    }
+
+    pub fn config_with(&self, more_entries: &str) -> Config {
         let computer = self.computer;
         let addresses =
             |address: fn(u8) -> std::net::SocketAddr| [0, 1, 2].map(|it| address(it).to_string());
@@ -68,12 +72,7 @@ entries:
   - {{name: locks, kind: store.kv.raft, namespace: locks}}
   - {{name: durable, kind: store.kv.crdt, namespace: durable, durable: true}}
   - {{name: volatile, kind: store.kv.crdt, namespace: volatile, durable: false}}
-  - {{name: memory, kind: store.memory}}
-  - {{name: all, kind: security.policy, policy: {{effect: allow, actions: '*', resources: '*'}}}}
-  - name: hidden
-    kind: security.policy
-    groups: [restricted]
-    policy: {{effect: deny, actions: store.key.get, resources: '*', conditions: [{{field: key, operator: matches, value: hidden}}]}}"
+  - {{name: memory, kind: store.memory}}{more_entries}"
         );
         Config::parse(&text, "/", "app.yaml", LoadOptions::default())
             .expect("the configuration is valid")

@@ -15,6 +15,12 @@ use crate::promises::{
 };
 
 const MINUTE: Duration = Duration::from_mins(1);
+const POLICIES: &str = "
+  - {name: all, kind: security.policy, policy: {effect: allow, actions: '*', resources: '*'}}
+  - name: hidden
+    kind: security.policy
+    groups: [restricted]
+    policy: {effect: deny, actions: store.key.get, resources: '*', conditions: [{field: key, operator: matches, value: hidden}]}";
 
 impl Program {
     async fn open_and_write(&self) -> Result<(Plimsoll, StoreHandle)> {
@@ -75,8 +81,8 @@ impl Program {
 
     /// Lists beside a write, as a client with restricted rights, whose page takes several requests.
     pub(super) async fn list_and_watch(self) -> Result<()> {
-        let ((_engine, writer), (client, _)) =
-            (self.open_and_write().await?, self.open_and_write().await?);
+        let (_engine, writer) = self.open_and_write().await?;
+        let client = Plimsoll::open(self.config_with(POLICIES)).await?;
         let reader = client
             .as_actor(Actor::new("reader").with_group("restricted"))
             .store("app:locks")

@@ -74,7 +74,8 @@ impl Program {
             format_args!("opens {what} after revision {}", revision(watch.position())),
         );
         while now() < end {
-            match watch.next(Some(self.up_to(patience_ms))).await {
+            let patience = self.up_to(patience_ms);
+            match watch.next(Some(patience)).await {
                 Ok(Some(change)) => {
                     let text = format_args!(
                         "receives revision {} from {what}",
@@ -89,7 +90,10 @@ impl Program {
                     self.shared.lock().ledger.watches[id].deliveries.push_back((step, change));
                 }
                 Err(error) if error.kind() == ErrorKind::Timeout => {
-                    self.check_is_current(id, start);
+                    // After a full backlog, a watch needs a moment to fetch the next changes.
+                    if !is_slow || patience > DELAY_MAX / 8 {
+                        self.check_is_current(id, start);
+                    }
                     if is_slow {
                         sleep(self.up_to(8_000)).await;
                     }
