@@ -22,7 +22,6 @@ use crate::production::run::has_automatic_membership;
 use crate::production::schedule::Schedule;
 use crate::production::{Report, draw, run};
 use crate::promises::Violation;
-use crate::report::text::counted;
 use crate::runner::{self, REPEATABLE, RunOptions};
 use crate::shrink::Case as _;
 use crate::shrink::production::shrink;
@@ -193,7 +192,6 @@ impl Simulator for Args {
         }
         let suffix = if job.faults.is_some() { "-replayed" } else { "" };
         let stem = if job.has_programs { "programs" } else { "madsim" };
-        let size = format!("{}.", counted(schedule.fault_count() as u64, "fault"));
         Drawing {
             name: Self::name(job),
             file_stem: format!("{stem}-{}{suffix}", job.seed),
@@ -202,7 +200,7 @@ impl Simulator for Args {
             step: report.steps,
             faults: report.schedule.fault_count(),
             schedule: Some(report.schedule.to_string()),
-            page: Page { size, schedule: schedule.to_string(), ..page },
+            page: Page { schedule: schedule.to_string(), ..page },
             shrunk: shrunk.map(|(schedule, is_minimal)| (schedule.fault_count(), is_minimal)),
         }
     }

@@ -4,6 +4,8 @@
 //! until a call fails, so a partition can cut it off. Clients also pause or reach no node for longer
 //! than the TTL, lose the means to resolve a write, and have clocks that run fast or slow.
 
+use std::collections::BTreeMap;
+
 use plimsoll::clock::UnixMillis;
 use plimsoll::entry::{Key, Ttl};
 use plimsoll::error::Outcome;
@@ -40,6 +42,8 @@ pub(crate) struct LockClients {
     /// Deadline of the entry, and the log time, after the last applied command.
     deadline_and_log_time: (Option<UnixMillis>, UnixMillis),
     last_id: HolderId,
+    /// Sender and purpose of each request, for the trace.
+    requests: BTreeMap<RequestId, (HolderId, lock::Request)>,
     rng: Rng,
     checker: LockChecker,
     violation: Option<Violation>,
@@ -110,6 +114,7 @@ impl LockClients {
                 + RAFT_LAG_TOLERANCE_MS,
             deadline_and_log_time: (None, UnixMillis(0)),
             last_id: 0,
+            requests: BTreeMap::new(),
             rng,
             checker: LockChecker::default(),
             violation: None,
@@ -214,7 +219,11 @@ impl LockClients {
         }
         self.summary.operations += 1;
         let timeout_ms = self.rng.pick(&[200, context.plan.patience_ms]);
-        client.call = Some((context.ask(client.node, request, timeout_ms), call));
+        let id = context.ask(client.node, request, timeout_ms);
+        client.call = Some((id, call));
+        if let (Call::Lock(call), Some(attempt)) = (call, &client.attempt) {
+            self.requests.insert(id, (attempt.id, call));
+        }
     }
 
     /// Ends the call of a client. An error is the outcome of a call that has failed.
@@ -433,6 +442,21 @@ impl Workload for LockClients {
 
     fn pending(&self) -> usize {
         self.clients.iter().filter(|client| client.attempt.is_some()).count()
+    }
+
+    fn describe(&self, request: RequestId) -> Option<String> {
+        let (holder, call) = self.requests.get(&request)?;
+        let action = match call {
+            lock::Request::Read => "reads the entry",
+            lock::Request::Put(_) => "writes its entry",
+            lock::Request::Delete(_) => "deletes its entry",
+            lock::Request::Resolve => "repeats its last write",
+        };
+        Some(format!("holder {holder} {action}"))
+    }
+
+    fn take_violation(&mut self) -> Option<Violation> {
+        self.violation.take()
     }
 
     fn describe_pending(&self) -> Vec<String> {

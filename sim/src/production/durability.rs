@@ -33,7 +33,11 @@ impl RunState {
         if count < needed {
             let node = NodeName(node);
             let details = format!("{node} applies index {index}, which is on {count} disks");
-            self.record_violation(DURABLE_BEFORE_VISIBLE.broken(details));
+            self.record_violation(
+                DURABLE_BEFORE_VISIBLE
+                    .broken(details)
+                    .witness(format_args!("{node} applies index {index}")),
+            );
         }
     }
 
@@ -41,7 +45,11 @@ impl RunState {
         let (name, durable) = (NodeName(node), self.durable_index(self.host(node)));
         if durable < index {
             let details = format!("{name} installs index {index}, but its disk ends at {durable}");
-            self.record_violation(DURABLE_BEFORE_VISIBLE.broken(details));
+            self.record_violation(
+                DURABLE_BEFORE_VISIBLE
+                    .broken(details)
+                    .witness(format_args!("{name} installs a snapshot up to index {index}")),
+            );
         }
     }
 
@@ -54,7 +62,9 @@ impl RunState {
         {
             let node = NodeName(node);
             let details = format!("{node} acknowledges a write of {key:?} that is not on its disk");
-            self.record_violation(DURABLE_BEFORE_VISIBLE.broken(details));
+            self.record_violation(DURABLE_BEFORE_VISIBLE.broken(details).witness(format_args!(
+                "{node} accepts the put of {key:?} or accepts the delete of {key:?}"
+            )));
         }
     }
 

@@ -72,7 +72,13 @@ pub(crate) fn run(schedule: &Schedule, trace_filter: Option<crate::trace::Filter
 
 /// Like [`run()`], but returns the page of the run.
 pub(crate) fn draw(schedule: &Schedule) -> plimsoll::explain::Page {
-    run_scenario(schedule, EventLog::recorded()).page.unwrap_or_default()
+    let report = run_scenario(schedule, EventLog::recorded());
+    let fired: u64 = report.fault_counts.values().sum();
+    let scheduled = report.schedule.faults.map_or(0, |faults| faults.len() as u64);
+    // A fault does nothing if its target is down or too many others are in effect.
+    let note = if fired < scheduled { format!(", of which {fired} fired") } else { String::new() };
+    let size = format!("{}{note}.", crate::report::text::counted(scheduled, "fault"));
+    plimsoll::explain::Page { size, ..report.page.unwrap_or_default() }
 }
 
 fn run_scenario(schedule: &Schedule, event_log: EventLog) -> Report {

@@ -45,7 +45,7 @@ impl LockChecker {
         let held: Vec<_> =
             holders.iter().filter_map(|(id, token)| Some((*id, (*token)?))).collect();
         if let [(one, _), (other, _), ..] = held[..] {
-            let details = format!("holders {one} and {other} both have the lock at {now}");
+            let details = format!("holder {one} and holder {other} both have the lock at {now}");
             return Err(ONE_LOCK_HOLDER.broken(details));
         }
         for (id, token) in held {

@@ -113,7 +113,11 @@ impl Promise {
     /// Creates a violation of this invariant. Its details end with the `location` of the check.
     pub(crate) fn broken_in(&self, location: &str, details: impl Into<String>) -> Violation {
         let details = format!("{}\nchecked in {location}", details.into());
-        Violation { name: self.name, sentence: self.sentence, details }
+        let violation = Violation { name: self.name, sentence: self.sentence, details };
+        match self.name.ends_with("after healing") {
+            true => violation.witness("all faults are repaired"),
+            false => violation,
+        }
     }
 }
 
@@ -135,7 +139,8 @@ impl Violation {
     /// Names an event on which the check has relied, by its first words, such as `n1 has synced`.
     ///
     /// The page shows the last such event of that node. Without a node, it shows the first of any.
-    /// Steps and requests in the first line of the details are witnesses too.
+    /// The first line of the details names further witnesses by number: `step 7`, `request 7`,
+    /// `at index 7`, `revision 7`, `holder 7` and `watch 7`.
     pub(crate) fn witness(self, event: impl fmt::Display) -> Self {
         self.with_details(&format!("{WITNESS}{event}"))
     }

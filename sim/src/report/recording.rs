@@ -232,9 +232,36 @@ impl Recording {
             found.extend(first(&|event| event.time.step == step));
         }
         for request in numbers_after(headline, "request") {
-            found.extend(first(&|event| event.request == Some(request)));
+            found.extend(self.first_and_last(|event, _| event.request == Some(request)));
+        }
+        for index in numbers_after(headline, "at index") {
+            found.extend(first(&|event| event.applied_index == Some(index)));
+            for node in nodes_in(headline) {
+                let place = (Some(node), Some(index));
+                found.extend(self.latest(1, |event, _| (event.node, event.applied_index) == place));
+            }
+        }
+        for revision in numbers_after(headline, "revision") {
+            found.extend(
+                self.latest(1, |_, row| numbers_after(&row.text, "as revision") == [revision]),
+            );
+        }
+        // Each client of a node numbers its own watches.
+        let client = numbers_after(headline, "of client");
+        for word in ["holder", "watch"] {
+            for number in numbers_after(headline, word) {
+                found.extend(self.first_and_last(|_, row| {
+                    numbers_after(&row.text, word) == [number]
+                        && numbers_after(&row.text, "of client") == client
+                }));
+            }
         }
         found.into_iter().collect()
+    }
+
+    fn first_and_last(&self, matches: impl Fn(&Event, &explain::Event) -> bool) -> Vec<usize> {
+        let all = self.latest(usize::MAX, matches);
+        all.first().into_iter().chain(all.last()).copied().collect()
     }
 
     /// Finds an event as [`Violation::witness`] describes. The word "or" separates alternatives.
@@ -260,7 +287,12 @@ impl Recording {
         let mut why = Contradiction::default();
         for &at in witnesses {
             let row = &self.rows[at];
-            let text = format!("{} {}", row.lane, row.text);
+            let subject = if row.text.contains(&row.lane) && self.events[at].node.is_none() {
+                ""
+            } else {
+                &row.lane
+            };
+            let text = format!("{subject} {}", row.text);
             why.bars.push(bar(&text, self.events[at].time));
             why.reasons.push(format!("at {}, {}", row.time, text.trim()));
         }
@@ -337,6 +369,9 @@ mod tests {
             (1, format!("{snapshot} 40")),
             (2, format!("{snapshot} 4")),
             (1, "is killed".to_owned()),
+            (0, "watch 1 of client 0 receives revision 5".to_owned()),
+            (0, "watch 1 of client 2 receives revision 6".to_owned()),
+            (0, "watch 12 of client 0 receives revision 7".to_owned()),
         ];
         for (step, (node, text)) in (1..).zip(texts) {
             let (time, importance) = (SimTime { step, at_us: step }, Importance::Major);
@@ -345,6 +380,15 @@ mod tests {
             recording.push(event, text, None, None);
         }
         recording.into_page(Some(violation), None, None, &Replacements::default()).why.reasons
+    }
+
+    #[test]
+    fn headline_names_the_watch_of_one_client() {
+        let reasons = reasons(&NO_PANIC.broken("watch 1 of client 0 fails"));
+        assert_eq!(
+            reasons[..reasons.len() - 1],
+            ["at 0.000005 s, n0 watch 1 of client 0 receives revision 5"]
+        );
     }
 
     #[test]

@@ -194,6 +194,7 @@ impl World {
         let Some(event) = self.run.next_event() else { return Ok(false) };
         self.handle_event(event)?;
         self.raft_part().inject_pending_majority_loss()?;
+        self.raft.workload.take_violation().map_or(Ok(()), Err)?;
         self.raft_part().schedule_client_actions();
         self.copy_raft_members_to_replicas();
         self.check_custom_invariants()?;

@@ -104,6 +104,12 @@ pub trait Workload {
         None
     }
 
+    /// Returns a violation that the last step has shown. It ends the run at that step.
+    #[doc(hidden)]
+    fn take_violation(&mut self) -> Option<Violation> {
+        None
+    }
+
     /// Called at the end of the simulation. Checks the results, and returns the counts of the
     /// operations.
     ///

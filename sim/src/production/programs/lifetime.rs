@@ -61,7 +61,14 @@ impl Program {
         tasks.iter().for_each(JoinHandle::abort);
         sleep(SECOND / 10).await;
         if self.shared.computers.kill(process) {
-            self.fail(CLOSE_FREES_EVERYTHING.broken("a file is open after the end of the engine"));
+            self.fail(
+                CLOSE_FREES_EVERYTHING
+                    .broken("a file is open after the end of the engine")
+                    .witness(format_args!(
+                        "n{} program {1} closes or program {1} drops",
+                        self.computer, self.seat
+                    )),
+            );
         }
         let mut state = self.shared.lock();
         (state.seat(self.seat).process, state.seat(self.seat).starts_at) = (None, now() + downtime);
@@ -127,7 +134,12 @@ impl Program {
         self.in_time("close", engine.close()).await;
         if has_lock() {
             self.fail(
-                CLOSE_FREES_EVERYTHING.broken("the data folder is locked after close has returned"),
+                CLOSE_FREES_EVERYTHING
+                    .broken("the data folder is locked after close has returned")
+                    .witness(format_args!(
+                        "n{} program {1} closes or program {1} drops",
+                        self.computer, self.seat
+                    )),
             );
         }
     }

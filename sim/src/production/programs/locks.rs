@@ -72,7 +72,8 @@ impl Program {
             }
         });
         if let Ok(error) = timeout(self.up_to(self.pick(&[300, 7_000])), lost).await {
-            let step = self.log(EventKind::Normal, format_args!("has lost the lock: {error}"));
+            let step = self
+                .log(EventKind::Normal, format_args!("has lost the lock as holder {id}: {error}"));
             if self.is_undisturbed_since(start) {
                 self.fail(
                     PROGRAMS_ARE_SERVED.broken(format!("holder {id} ends in step {step}: {error}")),
@@ -82,7 +83,7 @@ impl Program {
             return sleep(self.up_to(2_000)).await;
         }
 
-        self.log(EventKind::Normal, format_args!("releases the lock"));
+        self.log(EventKind::Normal, format_args!("releases the lock as holder {id}"));
         if self.pick(&[true, false]) {
             drop(lock);
             sleep(REACTION_TIME).await;

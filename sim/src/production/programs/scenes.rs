@@ -44,7 +44,8 @@ impl Program {
             if !store.has("brief").await? {
                 self.fail(
                     NOT_EARLY
-                        .broken(format!("a step of the clock expires an entry of {}", store.id())),
+                        .broken(format!("a step of the clock expires an entry of {}", store.id()))
+                        .witness(format_args!("program {} sets the clock forward", self.seat)),
                 );
             }
         }
@@ -92,6 +93,7 @@ impl Program {
             writer.set(&format!("page/hidden{round}"), round, None).await?;
             let write = async {
                 sleep(self.up_to(10)).await;
+                self.log(EventKind::Normal, format_args!("writes {round} during a list"));
                 writer.set("page/a", round, None).await
             };
             let (page, ()) = tokio::try_join!(reader.read_page(&query), write)?;
@@ -107,7 +109,8 @@ impl Program {
             {
                 self.fail(POSITION_IS_RIGHT.broken(format!(
                     "after the write of {round}, a list and the watch after it show {seen:?}"
-                )));
+                ))
+        .witness(format_args!("program {} writes {round}", self.seat)));
             }
         }
         Ok(())
@@ -133,12 +136,18 @@ impl Program {
             }
             if timeout(2 * SECOND, lost).await.is_err() {
                 self.fail(
-                    LOCK_FOLLOWS_ITS_ENTRY.broken(format!("a holder does not notice the {cause}")),
+                    LOCK_FOLLOWS_ITS_ENTRY
+                        .broken(format!("a holder does not notice the {cause}"))
+                        .witness(format_args!("program {} ends a lock by the {cause}", self.seat)),
                 );
             }
         }
         if memory.has("brief").await? {
-            self.fail(NOT_LATE.broken("an entry of a memory store outlasts a sleep"));
+            self.fail(
+                NOT_LATE
+                    .broken("an entry of a memory store outlasts a sleep")
+                    .witness(format_args!("program {} ends a lock by the sleep", self.seat)),
+            );
         }
 
         sleep(SECOND).await;
@@ -148,7 +157,9 @@ impl Program {
                 results.iter().all(|it| it.as_ref().is_err_and(|it| has_reason(it, "folder_lost")));
             if !is_named || root.open_at("data").is_ok() {
                 self.fail(
-                    LOST_FOLDER_IS_NOTICED.broken(format!("a write and a read return {results:?}")),
+                    LOST_FOLDER_IS_NOTICED
+                        .broken(format!("a write and a read return {results:?}"))
+                        .witness(format_args!("program {} ends a lock by the move", self.seat)),
                 );
             }
         }
@@ -157,7 +168,11 @@ impl Program {
         for store in stores {
             store.set("new", true, None).await?;
             if store.get("kept").await? != Some(true.into()) {
-                self.fail(LOST_FOLDER_IS_NOTICED.broken("the folder is back, but not its data"));
+                self.fail(
+                    LOST_FOLDER_IS_NOTICED
+                        .broken("the folder is back, but not its data")
+                        .witness(format_args!("program {} ends a lock by the move", self.seat)),
+                );
             }
         }
         Ok(())

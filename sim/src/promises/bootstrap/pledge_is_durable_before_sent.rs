@@ -22,11 +22,13 @@ impl BootstrapChecker {
         if saved_pledge == Some(sent_pledge) {
             return Ok(());
         }
-        Err(PLEDGE_DURABLE_BEFORE_SENT.broken(format!(
-            "{} sends its pledge to start {}, but has saved {}",
-            MemberName(sender.0),
-            describe_pledge(Some(sent_pledge)),
-            describe_pledge(saved_pledge)
-        )))
+        Err(PLEDGE_DURABLE_BEFORE_SENT
+            .broken(format!(
+                "{} sends its pledge to start {}, but has saved {}",
+                MemberName(sender.0),
+                describe_pledge(Some(sent_pledge)),
+                describe_pledge(saved_pledge)
+            ))
+            .witness(format_args!("{} has saved its pledge or starts", MemberName(sender.0))))
     }
 }

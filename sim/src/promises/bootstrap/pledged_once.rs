@@ -20,12 +20,14 @@ impl BootstrapChecker {
         let previous_pledge = self.saved_pledges.get(&identity.id);
         let current_pledge = identity.pledge.as_ref();
         if previous_pledge.is_some() && previous_pledge != current_pledge {
-            return Err(PLEDGE_NEVER_CHANGES.broken(format!(
-                "{} had saved the pledge to {}, and now has {}",
-                MemberName(identity.id.0),
-                describe_pledge(previous_pledge),
-                describe_pledge(current_pledge)
-            )));
+            return Err(PLEDGE_NEVER_CHANGES
+                .broken(format!(
+                    "{} had saved the pledge to {}, and now has {}",
+                    MemberName(identity.id.0),
+                    describe_pledge(previous_pledge),
+                    describe_pledge(current_pledge)
+                ))
+                .witness(format_args!("{} has saved its pledge", MemberName(identity.id.0))));
         }
         if let Some(pledge) = current_pledge {
             self.saved_pledges.insert(identity.id, pledge.clone());

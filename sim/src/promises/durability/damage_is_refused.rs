@@ -25,7 +25,9 @@ pub(crate) fn check_damaged_snapshots(node: u8, machine: &StateMachine) -> Resul
         if StateMachine::from_snapshot(damaged.into()).is_ok() {
             let name = NodeName(node);
             let details = format!("{name} loads a snapshot, although its byte {offset} is damaged");
-            return Err(DAMAGE_IS_REFUSED.broken(details));
+            return Err(DAMAGE_IS_REFUSED
+                .broken(details)
+                .witness(format_args!("{name} fault: loads damaged")));
         }
     }
     Ok(())

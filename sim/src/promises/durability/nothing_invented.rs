@@ -30,7 +30,9 @@ pub(crate) fn check_data_was_written(
         let part = difference(recovered, interrupted);
         details += &format!(", and from the result of the interrupted call in {part}");
     }
-    Err(NOTHING_INVENTED.broken(details))
+    Err(NOTHING_INVENTED
+        .broken(details)
+        .witness(format_args!("{} loses power or is killed", NodeName(node))))
 }
 
 /// Names a part in which the data of two disks differs.

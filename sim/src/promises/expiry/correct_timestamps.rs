@@ -45,5 +45,6 @@ pub(crate) fn check_newest_timestamp(
         "the newest timestamp in the log of {} is {ahead_ms} ms ahead of the true time, but no two \
          clocks have been more than {allowed_ms} ms ahead",
         MemberName(node.id().0)
-    )))
+    ))
+        .witness(format_args!("becomes the leader of term {}", node.term())))
 }

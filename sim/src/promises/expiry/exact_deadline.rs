@@ -45,6 +45,7 @@ pub(super) fn check_event(event: &KeyEvent, applied: &AppliedCommand) -> Result<
     let written_at = applied.log_time;
     let ttl = find_ttl(applied, &event.key);
     check_deadline(&event.key, record.deadline, ttl, written_at)
+        .map_err(|violation| violation.witness(format_args!("applies index {}", applied.index)))
 }
 
 fn find_ttl(applied: &AppliedCommand, key: &QualifiedKey) -> Option<Ttl> {

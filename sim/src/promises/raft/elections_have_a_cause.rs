@@ -87,13 +87,18 @@ impl CampaignMonitor {
         if has_received_timeout_now || has_timed_out || is_only_voter {
             return Ok(());
         }
-        Err(ELECTIONS_HAVE_A_CAUSE.broken(format!(
-            "{} starts an election in term {} only {} ticks after it heard from a leader; the \
+        Err(ELECTIONS_HAVE_A_CAUSE
+            .broken(format!(
+                "{} starts an election in term {} only {} ticks after it heard from a leader; the \
              election timeout is {election_timeout_ticks} ticks, and the voters are {}",
-            MemberName(status.id.0),
-            status.term,
-            self.ticks_without_leader,
-            member_names(status.voters.iter().map(|id| id.0))
-        )))
+                MemberName(status.id.0),
+                status.term,
+                self.ticks_without_leader,
+                member_names(status.voters.iter().map(|id| id.0))
+            ))
+            .witness(format_args!(
+                "{} receives heartbeat from or receives append from or starts",
+                MemberName(status.id.0)
+            )))
     }
 }

@@ -152,10 +152,12 @@ impl ReplicaPart<'_> {
         if is_justified {
             return Ok(());
         }
-        Err(REJECTION_IS_JUSTIFIED.broken(format!(
-            "{} rejects a write because of its clock ({rejection:?}), but all clocks are right",
-            NodeName(host_index)
-        )))
+        Err(REJECTION_IS_JUSTIFIED
+            .broken(format!(
+                "{} rejects a write because of its clock ({rejection:?}), but all clocks are right",
+                NodeName(host_index)
+            ))
+            .witness(format_args!("{} receives request", NodeName(host_index))))
     }
 
     /// Checks that a node with a fast clock does not expire values too early.

@@ -110,7 +110,10 @@ impl ReplicaPart<'_> {
 
         let name = NodeName(receiver);
         let details = format!("{name} has not joined, but accepted the {}", push.trace_summary);
-        Err(UNJOINED_REPLICA_IGNORES_PUSHES.broken(details))
+        Err(UNJOINED_REPLICA_IGNORES_PUSHES
+            .broken(details)
+            .witness(format_args!("{name} starts"))
+            .witness(format_args!("{name} receives push")))
     }
 
     /// Returns a node's in-memory replica, but only while that replica is joining the cluster.
