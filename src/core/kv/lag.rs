@@ -5,6 +5,8 @@
 //! Every release therefore replicates it, and keeps it in snapshots and backups.
 
 use super::machine::StateMachine;
+use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::Ttl;
 use crate::core::types::value::{Encoded, Value};
 
 /// Keyspace and key of the entry. Its value is the lag in milliseconds, as an integer.
@@ -17,6 +19,12 @@ impl StateMachine {
     #[must_use]
     pub fn lag_ms(&self) -> i64 {
         self.recorded_lag_ms().unwrap_or(0)
+    }
+
+    /// Returns a time to live that counts from log time. A deadline is a time of day.
+    pub(super) fn counted_from_log_time(&self, ttl: Ttl) -> Ttl {
+        let time_of_day = || UnixMillis(self.log_time.0.saturating_add_signed(self.lag_ms()));
+        ttl.deadline().map_or(ttl, |deadline| Ttl::until(deadline, time_of_day()))
     }
 
     pub(super) fn recorded_lag_ms(&self) -> Option<i64> {

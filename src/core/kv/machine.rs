@@ -215,6 +215,7 @@ impl StateMachine {
             Write::Delete { key, .. } => WriteResult::Deleted(self.delete(key, events)),
             Write::Put { key, value, ttl, .. } => {
                 // Use the time from the log, so that every replica computes the same deadline.
+                let ttl = ttl.map(|ttl| self.counted_from_log_time(ttl));
                 let deadline = ttl.map(|ttl| self.log_time.after(ttl.as_ms()));
                 let version = self.next_version();
 

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -230,8 +231,22 @@ impl fmt::Debug for Version {
 }
 
 /// A time to live, from 1 to [`TTL_MS_MAX`] milliseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ttl(u64);
+///
+/// It counts from the write, unless it has a [deadline](Ttl::until).
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Ttl {
+    ms: NonZeroU64,
+    deadline: Option<NonZeroU64>,
+}
+
+impl fmt::Debug for Ttl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.deadline {
+            Some(deadline) => write!(f, "Ttl({}, until {deadline})", self.ms),
+            None => write!(f, "Ttl({})", self.ms),
+        }
+    }
+}
 
 impl Ttl {
     /// Creates a time to live from seconds, rounded up to milliseconds. Returns None for 0, which
@@ -271,13 +286,40 @@ impl Ttl {
         if milliseconds > TTL_MS_MAX {
             return Err(Self::too_long(&format!("{milliseconds} ms")));
         }
-        Ok((milliseconds > 0).then_some(Self(milliseconds)))
+        Ok(NonZeroU64::new(milliseconds).map(|ms| Self { ms, deadline: None }))
+    }
+
+    /// Creates a time to live that ends at a time of day, however long the write takes.
+    ///
+    /// An entry lives for at least 1 ms and at most [`TTL_MS_MAX`], even if that passes the deadline
+    /// or falls short of it. A store that knows no deadlines, such as a cluster with an older
+    /// member, counts the time that is left at `now` from the write.
+    #[must_use]
+    pub fn until(deadline: UnixMillis, now: UnixMillis) -> Self {
+        let at_least_one = |ms| NonZeroU64::new(ms).unwrap_or(NonZeroU64::MIN);
+        let left_ms = deadline.0.saturating_sub(now.0).min(TTL_MS_MAX);
+        Self { ms: at_least_one(left_ms), deadline: Some(at_least_one(deadline.0)) }
+    }
+
+    /// Returns the deadline that was passed to [`Ttl::until`], if any.
+    #[must_use]
+    pub fn deadline(self) -> Option<UnixMillis> {
+        self.deadline.map(|ms| UnixMillis(ms.get()))
+    }
+
+    /// Returns the milliseconds that an entry lives if it is written at this time of day.
+    pub(crate) fn ms_from(self, now: UnixMillis) -> u64 {
+        self.deadline().map_or(self, |deadline| Self::until(deadline, now)).as_ms()
+    }
+
+    pub(crate) fn with_deadline(self, deadline: Option<UnixMillis>) -> Self {
+        Self { deadline: deadline.and_then(|it| NonZeroU64::new(it.0)), ..self }
     }
 
     /// Returns the number of milliseconds.
     #[must_use]
     pub const fn as_ms(self) -> u64 {
-        self.0
+        self.ms.get()
     }
 
     fn too_long(actual: &str) -> Error {
