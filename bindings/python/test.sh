@@ -25,6 +25,6 @@ cp "$library" "$package/_native.abi3.so"
 export PLIMSOLL PATH=$venv/bin:$PATH MYPY_CACHE_DIR=$venv/mypy
 ruff check --no-cache . ../conformance
 ruff format --no-cache --check --quiet . ../conformance
-mypy src/plimsoll tests bench.py ../conformance
+mypy src/plimsoll tests bench.py cost.py ../conformance
 (cd "$venv" && stubtest plimsoll._native)
 pytest -q -p no:cacheprovider "$@"

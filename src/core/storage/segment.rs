@@ -248,7 +248,8 @@ impl SegmentFile {
         }
 
         // The batch is complete if all sectors in its range are part of it.
-        let mut bytes = Vec::with_capacity(sector::PAYLOAD_BYTES);
+        let mut bytes =
+            Vec::with_capacity((first_sector..=batch.last_sector).count() * sector::PAYLOAD_BYTES);
         for index in first_sector..=batch.last_sector {
             if self.classify_sector(index)? != Sector::PartOfBatch(batch) {
                 return Ok(None);

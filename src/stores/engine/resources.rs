@@ -158,7 +158,7 @@ impl Resources {
         kind: Kind,
     ) -> Result<Arc<dyn Store>> {
         let node = Arc::clone(&self.node.as_ref().ok_or_else(|| no_cluster_error(entry))?.node);
-        ReplicatedStore { node, keyspace: keyspace.clone(), kind }.open().await
+        ReplicatedStore { node, keyspace: keyspace.clone(), kind }.open(entry.auto_start()).await
     }
 
     /// Returns the error for a replicated store in a build that can't run a node.

@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Shape;
-use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::codec::{DecodeError, Reader, Writer, varint_at};
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
 use crate::core::types::value_types::{Table, TableKey, Value, canonical_bits};
@@ -98,7 +98,9 @@ impl Encoded {
     pub fn from_bytes(bytes: Bytes) -> Result<Self, DecodeError> {
         if bytes.first() == Some(&TAG_SHAPED) {
             check_shaped(bytes.clone())?;
-        } else {
+        } else if bytes.len() > VALUE_BYTES_MAX
+            || end_of_document(&bytes, 0, 0) != Some(bytes.len())
+        {
             decode_value(bytes.clone())?;
         }
         Ok(Self(bytes))
@@ -301,6 +303,37 @@ fn decode_shape(reader: &mut Reader, depth: usize) -> Result<Shape, DecodeError>
         parts.insert(key, decode_shape(reader, depth + 1)?);
     }
     Ok(with_parts(parts))
+}
+
+/// Returns the offset after a valid value whose tables have only text keys besides their arrays.
+///
+/// A start checks every value, and building each would take most of its time. None leaves the
+/// decision to [`decode`].
+fn end_of_document(bytes: &[u8], start: usize, depth: usize) -> Option<usize> {
+    let string_at = |at: &mut usize| {
+        let length = usize::try_from(varint_at(bytes, at)?).ok()?;
+        bytes[*at..].get(..length).inspect(|_| *at += length)
+    };
+    let mut at = start + 1;
+    match *bytes.get(start)? {
+        TAG_FALSE | TAG_TRUE => {}
+        TAG_INTEGER => _ = varint_at(bytes, &mut at)?,
+        TAG_FLOAT if !f64::from_be_bytes(*bytes[at..].first_chunk()?).is_nan() => at += 8,
+        TAG_STRING => _ = string_at(&mut at)?,
+        TAG_TABLE if depth < VALUE_DEPTH_MAX => {
+            for _ in 0..varint_at(bytes, &mut at)? {
+                at = end_of_document(bytes, at, depth + 1)?;
+            }
+            let mut previous_key = None;
+            for _ in 0..varint_at(bytes, &mut at)? {
+                at += (*bytes.get(at)? == TAG_STRING).then_some(1)?;
+                previous_key = Some(string_at(&mut at).filter(|key| Some(*key) > previous_key)?);
+                at = end_of_document(bytes, at, depth + 1)?;
+            }
+        }
+        _ => return None,
+    }
+    Some(at)
 }
 
 fn decode_value(bytes: Bytes) -> Result<Value, DecodeError> {
@@ -508,6 +541,32 @@ mod tests {
             let result = Encoded::from_bytes(Bytes::copy_from_slice(bytes));
             assert!(result.is_err(), "{defect}: decoded to {result:?}");
         }
+    }
+
+    /// Counts the changes of one byte that pass the quick check, but not the decoder.
+    fn wrongly_accepted() -> usize {
+        let valid = b"\x06\x02\x03\x02\x04\x7f\xf0\0\0\0\0\0\0\x02\x05\x01a\x01\x05\x01b\x06\0\0";
+        assert_eq!(end_of_document(valid, 0, 0), Some(valid.len()));
+        let changes = (0..valid.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte)));
+        let changed = changes
+            .map(|(at, byte)| Bytes::from([&valid[..at], &[byte], &valid[at + 1..]].concat()));
+        changed
+            .filter(|it| {
+                Encoded::from_bytes(it.clone()).is_ok() && decode_value(it.clone()).is_err()
+            })
+            .count()
+    }
+
+    #[test]
+    fn quick_check_accepts_only_what_decodes() {
+        assert_eq!(wrongly_accepted(), 0);
+    }
+
+    #[test]
+    #[cfg(deliberate_bugs)]
+    fn mutant_of_the_quick_check_is_caught() {
+        crate::mutant::set(Some("quick check accepts a repeated key"));
+        assert!(wrongly_accepted() > 0);
     }
 
     fn nested(depth: usize) -> Value {

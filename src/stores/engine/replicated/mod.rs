@@ -49,13 +49,15 @@ enum Source {
 }
 
 impl ReplicatedStore {
-    /// Reports damage before the first call. Starts a node that has peers, because they count on it.
-    pub async fn open(self) -> Result<Arc<dyn Store>> {
+    /// Starts a node that has peers, because they count on it.
+    ///
+    /// `checks_data` reports damage now instead of at the first call. A write then loads the data a second time.
+    pub async fn open(self, checks_data: bool) -> Result<Arc<dyn Store>> {
         let folders = self.node.folders();
         if self.node.is_standalone() {
             folders.check_no_data_is_left_behind()?;
             folders.check_identity()?;
-            if self.node.route_of_read().await?.is_none() {
+            if self.node.route_of_read().await?.is_none() && checks_data {
                 self.files().await?;
             }
         // If another process runs the node and accepts no clients, the files are still readable.
