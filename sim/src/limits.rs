@@ -40,6 +40,7 @@ pub(crate) const RAFT: &[Limit] = &[
     ("READ_INDEX_TIMEOUT_HEARTBEATS", &[]),
     ("REMOVALS_MAX", &[1, 2]),
     ("SEGMENT_BYTES", &[]),
+    ("SEGMENT_BYTES_MIN", &[1_536]),
     ("SESSION_REPLIES_MAX", &[4, 16]),
     ("SNAPSHOT_PART_BYTES", &[1, 100]),
     ("TRANSFER_ABORT_TIMEOUTS", &[1, 2]),
@@ -131,6 +132,7 @@ pub(crate) const PROGRAMS: &[Limit] = &[
     ("CLIENT_WATCH_BYTES_MAX", &[2_000]),
     ("HISTORY_REVISIONS_MAX", &[60, 200]),
     ("REMOVALS_MAX", &[1, 2]),
+    ("SEGMENT_BYTES_MIN", &[2_048]),
 ];
 
 /// A limit that must not exceed a fraction of another one: its name, the other one, and the divisor.

@@ -369,6 +369,11 @@ const FIELDS: &[(&str, &str)] = &[
         "raft: {snapshot_threshold: 0}",
         "5:30: cluster.raft.snapshot_threshold: 0 is too few; write 1 or more",
     ),
+    (
+        "raft: {quota: 500}",
+        "5:17: cluster.raft.quota: this is no quota; write a size with its unit",
+    ),
+    ("raft: {quota: -1MB}", "5:17: cluster.raft.quota: this is no quota"),
     ("raft: {clock_bound: 0}", "5:23: cluster.raft.clock_bound: 0 is too short"),
     ("raft: {failure_timeout: -5m}", "5:27: cluster.raft.failure_timeout: \"-5m\" is negative"),
     ("raft: {failure_timeout: 0}", "5:27: cluster.raft.failure_timeout: 0 is too short"),

@@ -181,6 +181,7 @@ async fn metrics_are_well_formed_and_grow_with_each_operation() {
     assert_eq!(after.value("plimsoll_leader_changes_total"), 1.0);
     assert!(after.value("plimsoll_data_directory_bytes") > 0.0);
     assert!(after.value("plimsoll_log_bytes") > 0.0);
+    assert!(after.value("plimsoll_quota_bytes") > after.value("plimsoll_quota_used_bytes"));
     let (buckets, count) = (
         after.value(r#"plimsoll_durable_write_seconds_bucket{le="+Inf"}"#),
         after.value("plimsoll_durable_write_seconds_count"),

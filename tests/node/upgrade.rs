@@ -5,7 +5,13 @@
 
 use std::time::Duration;
 
+use plimsoll::client::Client;
+use plimsoll::clock::UnixMillis;
+use plimsoll::cluster::{ClusterAccess, ClusterSession};
+use plimsoll::entry::{Key, PutOptions, Ttl};
+use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::NEWEST_FORMAT;
+use plimsoll::store::{RaftStore, Store as _};
 
 use crate::helpers::load::Load;
 use crate::support::processes::{PATIENCE, Processes};
@@ -116,7 +122,7 @@ fn history_stays_linearizable_during_an_upgrade() {
             std::thread::sleep(Duration::from_secs(1));
         }
     }
-    (0..3).for_each(|node| cluster.wait_for_log(node, &format!("format={NEWEST_FORMAT}")));
+    (0..3).for_each(|node| cluster.wait_for_log(node, "format=2"));
     let done = load.finish(runtime.handle(), || cluster.logs());
     assert!(done.done > 100, "{done:?}");
     cluster.become_equal();
@@ -207,4 +213,46 @@ fn first_write_to_an_older_folder_keeps_its_shape() {
             assert_eq!(run(&old, &["list", store]), format!("new\t{PLAIN}\nold\t{PLAIN}\n"));
         }
     }
+}
+
+#[test]
+#[ignore = "needs an older release in PLIMSOLL_OLD"]
+fn deadline_is_exact_once_no_older_member_is_left_during_an_upgrade() {
+    const DEADLINE: UnixMillis = UnixMillis(4_000_000_000_000);
+    let old = std::env::var("PLIMSOLL_UPGRADE_FROM").unwrap_or_else(|_| old_program());
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let mut cluster = Processes::made();
+    cluster.with(&old).run_all();
+    for upgraded in 0..3 {
+        cluster.kill(upgraded);
+        cluster.with(NEW).run(upgraded);
+        cluster.catches_up(upgraded);
+        cluster.lead(2 * (upgraded % 2));
+        assert!(!cluster.logs().contains("format=3"));
+        for node in 0..3 {
+            let entry = runtime.block_on(async {
+                let access =
+                    ClusterAccess::Client(Client::new(cluster.client_options(node)).unwrap());
+                let store =
+                    RaftStore::new(ClusterSession::new(access).into(), Keyspace::new("s").unwrap());
+                let ttl = Some(Ttl::until(DEADLINE, UnixMillis(DEADLINE.0 - 60_000)));
+                store
+                    .put(
+                        Key::new("k").unwrap(),
+                        1.into(),
+                        PutOptions { ttl, ..PutOptions::default() },
+                    )
+                    .await
+            });
+            assert_eq!(entry.unwrap().expires_at.unwrap() == DEADLINE, upgraded == 2);
+        }
+        cluster.become_equal();
+    }
+    cluster.wait_for_log(1, "format=3");
+    cluster.succeed(1, &["set", "deployments", "synced after the identity", "1"]);
+    cluster.kill(1);
+    cluster.with(&old).run(1);
+    assert!(cluster.ended(1).1.contains("another version"));
+    assert_eq!(cluster.succeed(0, &["get", "s", "k"]), "1");
+    cluster.succeed(0, &["backup", "saved"]);
 }

@@ -33,6 +33,7 @@ mod cli_lock;
 mod cli_opening;
 mod cli_output;
 mod cli_permissions;
+mod cli_quota;
 mod cli_repl;
 mod cli_repl_terminal;
 mod cli_sandbox;

@@ -15,6 +15,7 @@ const FASTEST_SCENARIOS: &[(&str, &str)] = &[
     ("damaged batch is dropped as incomplete", "disks"),
     ("dropped read is not issued again", "calm"),
     (RESUMES_AFTER_DISK_FAILURE, "crdt"),
+    ("deadline reaches an older node", "upgrade"),
     ("format switches without the learners", "upgrade"),
     ("history is never compacted", "limits"),
     ("lag is never recorded", "sleep"),

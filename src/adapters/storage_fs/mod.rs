@@ -115,6 +115,10 @@ impl Disk for FsDisk {
         Some(self.locked.folder.path.display().to_string())
     }
 
+    fn room(&self) -> Option<u64> {
+        system::room(&self.locked.folder.path)
+    }
+
     fn names(&self) -> Result<Vec<String>, DiskError> {
         self.locked.check()?;
         let mut names = sorted_names(&self.locked.folder.path)?;

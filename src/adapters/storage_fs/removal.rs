@@ -11,7 +11,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
 use super::folder::{Folder, Opening};
-use crate::adapters::system::File;
+use crate::adapters::system::{self, File};
 
 const LARGE_FILE_BYTES: u64 = 32 << 20;
 /// Bytes that are freed in one step.
@@ -24,8 +24,10 @@ pub(super) fn remove(
 ) -> io::Result<Option<JoinHandle<io::Result<()>>>> {
     // A temporary file may have filled the disk, so the next write needs its space.
     let may_wait = cfg!(unix) && !name.ends_with(".new");
-    let is_large =
-        fs::metadata(folder.path.join(name)).is_ok_and(|it| it.len() >= LARGE_FILE_BYTES);
+    // So does the quota on a disk that has little room.
+    let has_room = |bytes| system::free_bytes(&folder.path).is_none_or(|free| free / 4 > bytes);
+    let is_large = fs::metadata(folder.path.join(name))
+        .is_ok_and(|it| it.len() >= LARGE_FILE_BYTES && has_room(it.len()));
     let open = || Some((folder.reopen().ok()?, folder.file(name, Opening::Existing).ok()?));
     let handles = if may_wait && is_large { open() } else { None };
     folder.remove(name)?;

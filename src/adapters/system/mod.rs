@@ -8,6 +8,8 @@ cfg_if::cfg_if! {
 
         pub use simulated::*;
     } else {
+        mod capacity;
+        pub(crate) use capacity::*;
         pub(crate) use std::fs::{File, read};
         pub(crate) use std::process::id as process_id;
         use std::io::Result;

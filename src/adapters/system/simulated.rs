@@ -36,6 +36,8 @@ pub trait System {
 /// An open file or folder. Dropping it ends its lock.
 pub trait Descriptor: Send + Sync + std::fmt::Debug {
     fn inode(&self) -> u64;
+    /// Returns the size to which the files of this folder can grow, in bytes.
+    fn room(&self) -> Option<u64>;
     fn read_all(&self) -> Result<Vec<u8>>;
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<()>;
     fn set_len(&self, length: u64) -> Result<()>;
@@ -74,6 +76,18 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>> {
 
 pub(crate) fn names(folder: &Path) -> Result<Vec<String>> {
     current()?.open(folder)?.names()
+}
+
+pub(crate) fn room(folder: &Path) -> Option<u64> {
+    File::open(folder).ok()?.descriptor.room()
+}
+
+pub(crate) const fn free_bytes(_folder: &Path) -> Option<u64> {
+    None
+}
+
+pub(crate) const fn memory_bytes() -> Option<u64> {
+    None
 }
 
 pub(crate) fn exists(path: &Path) -> Result<bool> {

@@ -43,15 +43,21 @@ pub(crate) async fn connect(
     greeting: &Greeting,
     timeout: Duration,
 ) -> Result<Connection, TransportError> {
-    let stream = system::dial(socket).await.map_err(|error| TransportError::Unreachable {
-        address: socket.display().to_string(),
-        why: error.to_string(),
-    })?;
-    let file = stream.as_raw_fd();
-    let (reader, writer) = split(stream);
-    let connection =
-        handshake::initiate_for_format(NEWEST_FORMAT, reader, writer, &SECRET, greeting, timeout);
-    Ok(connection.await?.marked(file))
+    let connect_in = |format| async move {
+        let stream = system::dial(socket).await.map_err(|error| TransportError::Unreachable {
+            address: socket.display().to_string(),
+            why: error.to_string(),
+        })?;
+        let file = stream.as_raw_fd();
+        let (reader, writer) = split(stream);
+        let connection =
+            handshake::initiate_for_format(format, reader, writer, &SECRET, greeting, timeout);
+        Ok(connection.await?.marked(file))
+    };
+    match connect_in(NEWEST_FORMAT).await {
+        Err(TransportError::Version { peer }) if peer < NEWEST_FORMAT => connect_in(peer).await,
+        result => result,
+    }
 }
 
 pub(crate) async fn accept(

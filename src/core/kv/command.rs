@@ -65,6 +65,27 @@ impl Action {
         }
     }
 
+    #[cfg(any(feature = "raft", feature = "store"))]
+    pub(crate) fn writes_mut(&mut self) -> &mut [Write] {
+        match self {
+            Self::Write { write, .. } => std::slice::from_mut(write),
+            Self::Transact { writes, .. } => writes,
+            Self::Advance | Self::OpenSession => &mut [],
+        }
+    }
+
+    /// Returns the memory that the entries of all puts will take, in bytes.
+    #[cfg(feature = "raft")]
+    pub(crate) fn put_bytes(&self) -> u64 {
+        let bytes = |write: &Write| match write {
+            Write::Put { key, value, ttl, .. } => {
+                super::record::data_bytes(key.as_bytes().len(), value.len(), ttl.is_some())
+            }
+            Write::Delete { .. } | Write::Check { .. } => 0,
+        };
+        self.writes().iter().map(bytes).sum()
+    }
+
     /// Returns true if the state machine removes expired entries when it executes this action.
     pub(super) const fn removes_expired(&self) -> bool {
         match self {

@@ -14,7 +14,7 @@ use super::blocks::Blocks;
 use super::digest::Digest;
 use super::key::{KeyRef, QualifiedKey};
 use super::packed::Packed;
-use super::record::{Record, encoded_len};
+use super::record::{Record, data_bytes, encoded_len};
 use crate::core::types::clock::UnixMillis;
 
 /// Entries of all keyspaces, including expired entries that have not been removed yet.
@@ -27,6 +27,8 @@ pub(super) struct Entries {
     digest: Digest,
     /// Encoded size of all keys and records, in bytes.
     encoded_len: usize,
+    /// Estimated memory of all entries, in bytes.
+    pub data_bytes: u64,
 }
 
 impl Entries {
@@ -39,6 +41,7 @@ impl Entries {
             let (key, record, packed) = entry?;
             entries.digest.add_hash(record.hash());
             entries.encoded_len += encoded_len(&key, &record);
+            entries.data_bytes += packed.data_bytes();
             entries.by_deadline.extend(record.deadline.map(|deadline| (deadline, key.clone())));
             Ok(packed)
         }))?;
@@ -50,6 +53,8 @@ impl Entries {
         let new_deadline = record.deadline;
         self.digest.add_hash(record.hash());
         self.encoded_len += encoded_len(key, &record);
+        self.data_bytes +=
+            data_bytes(key.as_bytes().len(), record.value.len(), new_deadline.is_some());
         let replaced = self.map.insert(Packed::new(key, record));
         if let Some(replaced) = &replaced {
             self.remove_from_totals(replaced);
@@ -73,6 +78,7 @@ impl Entries {
     fn remove_from_totals(&mut self, entry: &Packed) {
         self.digest.remove_hash(entry.hash());
         self.encoded_len -= entry.encoded_len();
+        self.data_bytes -= entry.data_bytes();
     }
 
     fn remove_deadline(&mut self, key: &QualifiedKey, entry: &Packed) {

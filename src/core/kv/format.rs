@@ -1,47 +1,67 @@
-//! Format versions of the replicated data, and conversions for programs that know only the first.
+//! Format versions of the replicated data, and conversions for programs that know only an older one.
 //!
 //! | version | adds |
 //! |---|---|
 //! | 1 | |
 //! | 2 | the [shapes](crate::value::Shape) of values; a hash of its writes with each cached result |
+//! | 3 | puts with a [deadline](crate::entry::Ttl::until) |
 //!
 //! A state machine starts in version 1, where its bytes and its behavior are those of the first
-//! release. One log entry switches it to version 2 for good (`src/core/raft/node/format.rs`).
+//! release. One log entry switches it to a later version for good (`src/core/raft/node/format.rs`).
 
 use super::machine::StateMachine;
-use super::wire::{FIRST_FORMAT, NEWEST_FORMAT};
+#[cfg(feature = "raft")]
+use super::wire::{DEADLINES_FORMAT, FIRST_FORMAT, SHAPES_FORMAT};
+#[cfg(feature = "raft")]
+use crate::core::types::{entry::Ttl, value::Encoded};
 
 impl StateMachine {
     /// Returns the format version of the state.
     #[must_use]
     pub const fn format(&self) -> u8 {
-        if self.switched_at.is_some() { NEWEST_FORMAT } else { FIRST_FORMAT }
+        self.format
     }
 
-    /// Switches to format version 2 at a log index, unless an earlier entry has done so.
+    /// Switches to a format version at a log index, unless an earlier entry has done so.
     #[cfg(any(feature = "raft", feature = "store", test))]
-    pub(crate) fn switch_format(&mut self, index: u64) {
+    pub(crate) fn switch_format(&mut self, index: u64, format: u8) {
         self.switched_at.get_or_insert(index);
+        self.format = self.format.max(format);
     }
 }
 
 #[cfg(feature = "raft")]
 impl super::Action {
-    /// Removes the shapes of all values. Returns false if there was none.
-    pub(crate) fn remove_shapes(&mut self) -> bool {
-        let writes = match self {
-            Self::Write { write, .. } => std::slice::from_mut(write),
-            Self::Transact { writes, .. } => writes,
-            Self::Advance | Self::OpenSession => return false,
+    /// Returns the oldest format version that can express this action.
+    pub(crate) fn format(&self) -> u8 {
+        let format = |write: &super::Write| match write {
+            super::Write::Put { ttl: Some(ttl), .. } if ttl.deadline().is_some() => {
+                DEADLINES_FORMAT
+            }
+            super::Write::Put { value, .. } if value.has_shape() => SHAPES_FORMAT,
+            _ => FIRST_FORMAT,
         };
-        let mut had_shape = false;
-        for write in writes {
-            if let super::Write::Put { value, .. } = write {
-                had_shape |= value.has_shape();
-                *value = value.without_shape();
+        self.writes().iter().map(format).fold(FIRST_FORMAT, u8::max)
+    }
+
+    /// Removes what a format version can't express.
+    pub(crate) fn reduce_to_format(&mut self, format: u8) {
+        for write in self.writes_mut() {
+            if let super::Write::Put { value, ttl, .. } = write {
+                reduce_put(value, ttl, format);
             }
         }
-        had_shape
+    }
+}
+
+/// Removes from a put what a format version can't express.
+#[cfg(feature = "raft")]
+pub(crate) fn reduce_put(value: &mut Encoded, ttl: &mut Option<Ttl>, format: u8) {
+    if format < DEADLINES_FORMAT {
+        *ttl = ttl.map(|ttl| ttl.with_deadline(None));
+    }
+    if format < SHAPES_FORMAT {
+        *value = value.without_shape();
     }
 }
 
@@ -75,6 +95,11 @@ mod for_older_clients {
     }
 
     impl StateMachine {
+        /// Returns the state for a backup. Version 3 adds only commands, so more releases can restore this.
+        pub(crate) fn for_backup(self) -> Self {
+            Self { format: self.format.min(super::SHAPES_FORMAT), ..self }
+        }
+
         /// Returns the entries in format version 1, for a backup. Takes O(n).
         ///
         /// The copy lacks the sessions and the history, which a restore discards anyway.
@@ -86,7 +111,14 @@ mod for_older_clients {
                 entries.insert(key, record);
             }
             let (sessions, history) = (Sessions::default(), History::starting_after(self.revision));
-            Self { switched_at: None, entries, sessions, history, ..*self }
+            Self {
+                format: super::FIRST_FORMAT,
+                switched_at: None,
+                entries,
+                sessions,
+                history,
+                ..*self
+            }
         }
     }
 }

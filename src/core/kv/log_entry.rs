@@ -10,7 +10,7 @@
 //!     transaction   make room: byte, count, writes
 //!     advance, open session: nothing
 //! write: byte, key, then
-//!     put           value, ttl (ms): optional, condition
+//!     put           value, ttl, condition
 //!     delete        version: as a condition
 //!     check         condition
 //! condition: byte (none, absent, version, unversioned), then the version of a version condition
@@ -19,19 +19,19 @@
 //! The timestamp has a fixed position, so [`LogEntry::peek_stamp`] can read it without decoding the command.
 //! A command has exactly one encoding: decoding and encoding again returns the same bytes.
 //!
-//! Commands have the format version 1. The version 2 marks the entry that [switches](super::format) the
+//! Commands have the format version 1. A later version marks the entry that [switches](super::format) the
 //! cluster. Its command only advances log time, and an older node stops at it.
 
 use bytes::Bytes;
 
 use super::command::{Action, Command, SessionStamp, Write};
 use super::wire::{
-    FIRST_FORMAT, NEWEST_FORMAT, decode_key, decode_session_id, decode_value, decode_version,
-    encode_key, encode_session_id, encode_version,
+    FIRST_FORMAT, NEWEST_FORMAT, SHAPES_FORMAT, decode_key, decode_session_id, decode_ttl,
+    decode_value, decode_version, encode_key, encode_session_id, encode_ttl, encode_version,
 };
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::{DecodeError, Reader, Writer};
-use crate::core::types::entry::{Condition, Ttl, Version};
+use crate::core::types::entry::{Condition, Version};
 use crate::core::types::limits::TRANSACTION_OPERATIONS_MAX;
 
 /// Size of a log entry's header (format version and timestamp), in bytes.
@@ -82,19 +82,19 @@ impl LogEntry {
         writer.finish()
     }
 
-    /// Returns the encoded entry that switches a cluster to format version 2.
+    /// Returns the encoded entry that switches a cluster to a format version.
     #[cfg(feature = "raft")]
-    pub(crate) fn format_switch(stamp: UnixMillis) -> Vec<u8> {
+    pub(crate) fn format_switch(stamp: UnixMillis, format: u8) -> Vec<u8> {
         let mut bytes = Self { stamp, command: Command::new(Action::Advance) }.encode().to_vec();
-        bytes[0] = NEWEST_FORMAT;
+        bytes[0] = format;
         bytes
     }
 
-    /// Returns true if an encoded entry switches the cluster to format version 2.
-    pub(crate) fn is_format_switch(bytes: &[u8]) -> bool {
+    /// Returns the format version to which an encoded entry switches the cluster, if any.
+    pub(crate) fn switches_to(bytes: &[u8]) -> Option<u8> {
         const NO_SESSION: u8 = 0;
-        bytes.first() == Some(&NEWEST_FORMAT)
-            && bytes.get(HEADER_BYTES..) == Some(&[NO_SESSION, ACTION_ADVANCE_TIME])
+        let format = *bytes.first().filter(|it| (SHAPES_FORMAT..=NEWEST_FORMAT).contains(it))?;
+        (bytes.get(HEADER_BYTES..) == Some(&[NO_SESSION, ACTION_ADVANCE_TIME])).then_some(format)
     }
 
     /// Decodes a log entry.
@@ -102,7 +102,7 @@ impl LogEntry {
     /// # Errors
     /// If the bytes are damaged or have another format version.
     pub fn decode(bytes: Bytes) -> Decoded<Self> {
-        let is_switch = Self::is_format_switch(&bytes);
+        let is_switch = Self::switches_to(&bytes).is_some();
         let mut reader = Reader::new(bytes);
         if reader.byte("a format version")? != FIRST_FORMAT && !is_switch {
             return Err(reader.expected("a log entry of this format version"));
@@ -117,7 +117,7 @@ impl LogEntry {
     #[must_use]
     pub fn peek_stamp(bytes: &[u8]) -> Option<UnixMillis> {
         let (version, rest) = bytes.split_first()?;
-        if *version != FIRST_FORMAT && !Self::is_format_switch(bytes) {
+        if *version != FIRST_FORMAT && Self::switches_to(bytes).is_none() {
             return None;
         }
         let stamp = rest.first_chunk::<8>()?;
@@ -223,7 +223,7 @@ pub(super) fn encode_write(writer: &mut Writer, write: &Write) {
             writer.byte(WRITE_PUT);
             encode_key(writer, key);
             writer.bytes(value.as_bytes());
-            writer.optional(ttl.map(Ttl::as_ms));
+            encode_ttl(writer, *ttl);
             encode_condition(writer, *condition);
         }
         // The required version of a delete has the same format as a condition.
@@ -246,7 +246,7 @@ fn decode_write(reader: &mut Reader) -> Decoded<Write> {
     Ok(match kind {
         WRITE_PUT => {
             let value = decode_value(reader)?;
-            let ttl = reader.optional_with("a ttl", decode_ttl)?;
+            let ttl = decode_ttl(reader)?;
             Write::Put { key, value, ttl, condition: decode_condition(reader)? }
         }
         WRITE_DELETE => {
@@ -261,15 +261,6 @@ fn decode_write(reader: &mut Reader) -> Decoded<Write> {
         WRITE_CHECK => Write::Check { key, condition: decode_condition(reader)? },
         _ => return Err(reader.expected("a write")),
     })
-}
-
-fn decode_ttl(reader: &mut Reader) -> Decoded<Ttl> {
-    let ttl_ms = reader.unsigned("a ttl")?;
-    match Ttl::from_ms(ttl_ms) {
-        Ok(Some(ttl)) => Ok(ttl),
-        // The time to live is zero or too long.
-        Ok(None) | Err(_) => Err(reader.expected("a ttl")),
-    }
 }
 
 fn encode_condition(writer: &mut Writer, condition: Condition) {
@@ -307,6 +298,7 @@ mod tests {
     use super::*;
     use crate::core::kv::{QualifiedKey, SessionId};
     use crate::core::types::entry::Key;
+    use crate::core::types::entry::Ttl;
     use crate::core::types::keyspace::Keyspace;
     use crate::core::types::value::{Encoded, Value};
 

@@ -21,6 +21,7 @@ use super::key::QualifiedKey;
 use super::packed::Packed;
 use super::record::Record;
 use super::session::{Admission, CachedResult, Sessions};
+use super::wire::{FIRST_FORMAT, SHAPES_FORMAT};
 use super::writes_hash::WritesHash;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::Writer;
@@ -33,7 +34,8 @@ pub struct StateMachine {
     pub(super) epoch: u64,
     pub(super) revision: u64,
     pub(super) log_time: UnixMillis,
-    /// Log index of the switch to format version 2, or None in version 1.
+    pub(super) format: u8,
+    /// Log index of the first switch of the format, or None in version 1.
     pub(super) switched_at: Option<u64>,
     pub(super) entries: Entries,
     pub(super) sessions: Sessions,
@@ -73,6 +75,7 @@ impl StateMachine {
             epoch,
             revision: 0,
             log_time,
+            format: FIRST_FORMAT,
             switched_at: None,
             entries: Entries::default(),
             sessions: Sessions::default(),
@@ -322,6 +325,27 @@ impl StateMachine {
         self.entries.expiring_len()
     }
 
+    /// Returns an estimate of the memory that the entries take, in bytes.
+    #[cfg(feature = "raft")]
+    pub(crate) const fn data_bytes(&self) -> u64 {
+        self.entries.data_bytes
+    }
+
+    /// Returns a close estimate of [`StateMachine::snapshot_len`], in constant time.
+    #[cfg(feature = "raft")]
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        (self.entries.encoded_len() + self.history.encoded_len() + 64 * self.sessions.len()) as u64
+    }
+
+    /// Returns true if a command would raise [`StateMachine::data_bytes`] now.
+    #[cfg(feature = "raft")]
+    pub(crate) fn grows_by(&self, command: &Command) -> bool {
+        let writes = command.action.writes().iter().filter(|it| !matches!(it, Write::Check { .. }));
+        let replaced = writes.filter_map(|it| self.entries.get(it.key())).map(Packed::data_bytes);
+        command.action.put_bytes() > replaced.sum()
+            && !command.session.is_some_and(|stamp| self.sessions.has_result(stamp))
+    }
+
     /// Returns the number of client sessions.
     #[must_use]
     pub fn sessions_len(&self) -> usize {
@@ -339,6 +363,9 @@ impl StateMachine {
         header.fixed(self.history.compacted_revision());
         if let Some(index) = self.switched_at {
             header.fixed(index);
+        }
+        if self.format > SHAPES_FORMAT {
+            header.byte(self.format);
         }
 
         let mut digest = Digest::for_element(ElementKind::MachineHeader, header.as_slice());

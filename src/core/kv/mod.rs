@@ -74,8 +74,10 @@ pub use page::{KeyPage, PageQuery};
 pub use reads::{FreeSpace, MachinePage};
 pub use record::Record;
 pub use snapshot::SnapshotParts;
-#[cfg(feature = "raft")]
-pub(crate) use wire::FIRST_FORMAT;
 pub use wire::NEWEST_FORMAT;
+#[cfg(feature = "raft")]
+pub(crate) use wire::{FIRST_FORMAT, SHAPES_FORMAT};
 
 pub use crate::old_names::kv::*;
+#[cfg(feature = "node")]
+pub(crate) use format::reduce_put;

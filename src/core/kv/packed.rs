@@ -10,7 +10,7 @@ use triomphe::ThinArc;
 
 use super::digest::{Digest, entry_hash};
 use super::key::QualifiedKey;
-use super::record::{Record, byte_string_len};
+use super::record::{Record, byte_string_len, data_bytes};
 use super::wire::{encode_key, encode_record, encode_version};
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::{Writer, varint_at};
@@ -122,6 +122,12 @@ impl Packed {
     pub fn encoded_len(&self) -> usize {
         let missing = self.large_record().map_or(0, |record| record.value.len());
         self.0.slice.len() - byte_string_len(0) + byte_string_len(missing)
+    }
+
+    pub fn data_bytes(&self) -> u64 {
+        let Fields { value, deadline, .. } = self.fields();
+        let value_bytes = self.0.header.header.get().map_or(value.len(), |it| it.value.len());
+        data_bytes(self.key_bytes().len(), value_bytes, deadline.is_some())
     }
 
     fn large_record(&self) -> Option<&Arc<Record>> {

@@ -77,3 +77,9 @@ pub(super) fn encoded_len(key: &QualifiedKey, record: &Record) -> usize {
 pub(super) const fn byte_string_len(length: usize) -> usize {
     varint_len(length as u64) + length
 }
+
+/// Estimates the memory of an entry, in bytes. The index of deadlines has a second copy of the key.
+pub(super) const fn data_bytes(key_bytes: usize, value_bytes: usize, has_deadline: bool) -> u64 {
+    const OVERHEAD_BYTES: usize = 100;
+    (value_bytes + (key_bytes + OVERHEAD_BYTES) * (1 + has_deadline as usize)) as u64
+}

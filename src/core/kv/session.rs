@@ -112,6 +112,11 @@ impl Sessions {
         debug_assert!(previous.is_none(), "a command is executed at most once");
     }
 
+    #[cfg(feature = "raft")]
+    pub fn has_result(&self, stamp: SessionStamp) -> bool {
+        self.sessions.get(&stamp.session).is_some_and(|it| it.results.contains_key(&stamp.seq))
+    }
+
     /// Returns all sessions, sorted by id.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&SessionId, &Arc<ClientSession>)> {
         self.sessions.iter()

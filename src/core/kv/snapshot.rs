@@ -1,10 +1,10 @@
 //! Snapshots: the whole state of the state machine as bytes. Equal states have equal snapshots.
 //!
-//! Format, with the primitives of [`crate::codec`]. Only version 2 has the fields in angle brackets:
+//! Format, with the primitives of [`crate::codec`]. Version 1 lacks the fields in angle brackets:
 //!
 //! ```text
 //! "PLIMKV"  format version: byte
-//! epoch: fixed  revision  log time (ms)  <log index of the switch to version 2>
+//! epoch: fixed  revision  log time (ms)  <log index of the first switch>
 //! entries: count, each: key, value, epoch: fixed, revision, deadline: optional     in key order
 //! sessions: count, each: epoch: fixed, index, min retry seq, last used index,      in id order
 //!           results: count, each: seq, index, log time (ms),                       in seq order
@@ -133,7 +133,7 @@ impl StateMachine {
         let switched_at = (format > FIRST_FORMAT)
             .then(|| reader.unsigned("the index of the switch"))
             .transpose()?;
-        let header = Self { revision, switched_at, ..Self::with_log_time(epoch, log_time) };
+        let header = Self { revision, format, switched_at, ..Self::with_log_time(epoch, log_time) };
         let mut unchecked = Vec::new();
         let entries = decode_entries(&mut reader, |key, record| {
             if !header.is_old_and_valid(record) {

@@ -7,6 +7,7 @@
 //! key: bytes          the keyspace, a NUL byte, the key
 //! version             epoch: fixed, revision
 //! record              value: bytes, version, deadline (ms): optional
+//! ttl                 0, or 1 and ms, or in format version 3: 2, ms and a time of day (ms)
 //! events: count, each: kind: byte (put, delete, expire), key, of a put the record
 //! write result: byte (put, deleted nothing, deleted, checked), of a put version and deadline: optional
 //! command result: byte, then
@@ -28,13 +29,17 @@ use super::key::QualifiedKey;
 use super::record::Record;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::{DecodeError, Reader, Writer};
-use crate::core::types::entry::{EventKind, Version};
+use crate::core::types::entry::{EventKind, Ttl, Version};
 use crate::core::types::value::Encoded;
 
 /// First format version, which every release knows.
 pub(crate) const FIRST_FORMAT: u8 = 1;
+/// Format version that adds shapes. Every cluster switches to it as soon as it can.
+pub(crate) const SHAPES_FORMAT: u8 = 2;
+/// Format version that adds puts with a deadline. A cluster switches to it for the first such put.
+pub(crate) const DEADLINES_FORMAT: u8 = 3;
 /// Newest format version that this release knows.
-pub const NEWEST_FORMAT: u8 = 2;
+pub const NEWEST_FORMAT: u8 = DEADLINES_FORMAT;
 
 pub use crate::old_names::kv::wire_functions::*;
 
@@ -55,6 +60,10 @@ const REASON_OTHER_VERSION: u8 = 2;
 const REASON_SESSION_EXPIRED: u8 = 3;
 const REASON_SEQUENCE_TOO_LOW: u8 = 4;
 const REASON_SEQUENCE_TOO_HIGH: u8 = 5;
+
+const TTL_NONE: u8 = 0;
+const TTL_PLAIN: u8 = 1;
+const TTL_WITH_DEADLINE: u8 = 2;
 
 const EVENT_PUT: u8 = EventKind::Put as u8;
 const EVENT_DELETE: u8 = EventKind::Delete as u8;
@@ -84,6 +93,27 @@ pub fn decode_key(reader: &mut Reader) -> Decoded<QualifiedKey> {
 pub(crate) fn decode_value(reader: &mut Reader) -> Decoded<Encoded> {
     let value = reader.bytes("a value")?;
     Encoded::from_bytes(value).map_err(|_| reader.expected("a value"))
+}
+
+pub(crate) fn encode_ttl(writer: &mut Writer, ttl: Option<Ttl>) {
+    let Some(ttl) = ttl else { return writer.byte(TTL_NONE) };
+    writer.byte(if ttl.deadline().is_some() { TTL_WITH_DEADLINE } else { TTL_PLAIN });
+    writer.unsigned(ttl.as_ms());
+    ttl.deadline().inspect(|deadline| writer.unsigned(deadline.0));
+}
+
+pub(crate) fn decode_ttl(reader: &mut Reader) -> Decoded<Option<Ttl>> {
+    let has_deadline = match reader.byte("a ttl")? {
+        TTL_NONE => return Ok(None),
+        TTL_PLAIN => false,
+        TTL_WITH_DEADLINE => true,
+        _ => return Err(reader.expected("a ttl")),
+    };
+    let ttl = Ttl::from_ms(reader.unsigned("a ttl")?);
+    match (ttl, has_deadline.then(|| reader.unsigned("a deadline")).transpose()?) {
+        (Ok(Some(ttl)), ms @ (None | Some(1..))) => Ok(Some(ttl.with_deadline(ms.map(UnixMillis)))),
+        _ => Err(reader.expected("a ttl")),
+    }
 }
 
 /// Encodes a record without its key.

@@ -26,6 +26,10 @@ impl WritesHash {
             if !with_shapes && let Write::Put { value, .. } = &mut write {
                 *value = value.without_shape();
             }
+            // One copy of a write may have passed an older node, which removes the deadline.
+            if let Write::Put { ttl: Some(ttl), .. } = &mut write {
+                *ttl = ttl.with_deadline(None);
+            }
             if let Write::Put { condition: Condition::Version(version), .. }
             | Write::Check { condition: Condition::Version(version), .. }
             | Write::Delete { if_version: Some(version), .. } = &mut write

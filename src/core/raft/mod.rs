@@ -60,6 +60,7 @@ pub mod log_time;
 mod message;
 mod node;
 mod options;
+mod quota;
 mod recovery;
 mod request;
 #[cfg(feature = "node")]
@@ -86,6 +87,8 @@ pub use node::{
     Status,
 };
 pub use options::Options;
+#[cfg(feature = "node")]
+pub(crate) use quota::Quota;
 pub use recovery::{Recovery, force_new_cluster, load_single_node_state, own_member, restore};
 pub use request::{
     AppliedCommand, Failure, FailureReason, MemberChange, Request, RequestId, RequestOrigin,

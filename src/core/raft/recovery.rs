@@ -127,8 +127,8 @@ fn replay_whole_log(recovered: Recovered) -> Result<SnapshotState, StartError> {
         // Apply only commands. Skip membership changes and empty (no-op) entries.
         let is_command = entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty();
         if is_command {
-            if LogEntry::is_format_switch(&entry.data) {
-                state.machine.switch_format(state.index);
+            if let Some(format) = LogEntry::switches_to(&entry.data) {
+                state.machine.switch_format(state.index, format);
             }
             let LogEntry { stamp: timestamp, command } =
                 LogEntry::decode(entry.data).map_err(StartError::new)?;

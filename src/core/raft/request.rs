@@ -12,6 +12,9 @@ use crate::core::types::clock::UnixMillis;
 use crate::core::types::error::{Error, ErrorKind, Outcome};
 use crate::core::types::limits::RAFT_REQUESTS_MAX;
 
+/// Start of the message of a write beyond the quota. It passes through older nodes as text.
+pub(super) const FULL: &str = "the store is full";
+
 /// Id of a request to a node. Ids must not repeat while the node runs, but may after a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
@@ -132,6 +135,9 @@ impl Failure {
         // "unavailable".
         let may_have_taken_effect = self.outcome == Outcome::Unknown;
         let error = match &self.reason {
+            FailureReason::Refused(why) if why.starts_with(FULL) => {
+                Error::unavailable(why.clone()).with_detail("reason", "full")
+            }
             FailureReason::Refused(why) if may_have_taken_effect => Error::unavailable(why.clone()),
             FailureReason::Busy if may_have_taken_effect => {
                 Error::unavailable("the node is too busy to check whether the write succeeded")

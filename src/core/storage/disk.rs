@@ -67,6 +67,11 @@ pub trait Disk {
     fn location(&self) -> Option<String> {
         None
     }
+
+    /// Returns the size to which all files together can grow, in bytes, or None if it is unknown.
+    fn room(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// Syncs the folder, which makes the creation, renaming and removal of files durable.
@@ -113,6 +118,10 @@ impl<D: Disk> Disk for &mut D {
 
     fn sync_names(&mut self) -> Result<(), DiskError> {
         (**self).sync_names()
+    }
+
+    fn room(&self) -> Option<u64> {
+        (**self).room()
     }
 }
 

@@ -43,6 +43,9 @@ mod sector;
 mod segment;
 mod wal;
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
 use bytes::Bytes;
 
 pub use batch::{Batch, HardState, StoredEntry};
@@ -66,7 +69,7 @@ pub use crate::old_names::storage::*;
 /// Settings of the storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StorageOptions {
-    /// Size of a log segment in bytes, rounded down to whole sectors.
+    /// Size to which log segments grow in bytes, rounded down to whole sectors.
     pub segment_bytes: usize,
 }
 
@@ -74,6 +77,17 @@ impl Default for StorageOptions {
     fn default() -> Self {
         Self { segment_bytes: SEGMENT_BYTES }
     }
+}
+
+/// Space of a folder on its disk, in bytes.
+#[cfg(feature = "raft")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DiskSpace {
+    /// Size to which all files together can grow.
+    pub room: u64,
+    pub log: u64,
+    /// Part of the log that a snapshot lets the node remove.
+    pub full_segments: u64,
 }
 
 /// Index and term of the last log entry that a snapshot covers.
@@ -237,7 +251,11 @@ impl<D: Disk> Storage<D> {
         D: SharedDisk,
     {
         let sectors = self.wal.needed_spare_sectors()?;
-        Some(SpareSegmentWriter { disk: self.disk.beside(), sectors })
+        Some(SpareSegmentWriter {
+            disk: self.disk.beside(),
+            sectors,
+            made: Arc::clone(&self.wal.spare_sectors),
+        })
     }
 
     /// Preallocates the next log file now, if the log will need one soon.
@@ -247,6 +265,7 @@ impl<D: Disk> Storage<D> {
     pub fn make_spare(&mut self) -> Result<(), StorageError> {
         let Some(sectors) = self.wal.needed_spare_sectors() else { return Ok(()) };
         self.run_unless_failed(|storage| wal::create_spare(&mut storage.disk, sectors))?;
+        self.wal.spare_sectors.store(sectors, Ordering::Release);
         self.adopt_spare();
         Ok(())
     }
@@ -285,6 +304,19 @@ impl<D: Disk> Storage<D> {
             storage.remove_old_snapshots()?;
             storage.wal.compact(&mut storage.disk, index)
         })
+    }
+
+    /// Asks the disk for its room, which other programs change too.
+    #[cfg(feature = "node")]
+    pub(crate) fn measure_room(&mut self) {
+        self.wal.room = self.disk.room();
+    }
+
+    /// Returns None if the room is unknown.
+    #[cfg(feature = "node")]
+    pub(crate) fn space(&self) -> Option<DiskSpace> {
+        let (log, full_segments) = self.wal.bytes();
+        Some(DiskSpace { room: self.wal.room?, log, full_segments })
     }
 
     /// Closes the storage and returns its disk.
@@ -366,6 +398,7 @@ pub struct SpareSegmentWriter<D> {
     disk: D,
     /// Number of sectors in the segment.
     sectors: u32,
+    made: Arc<AtomicU32>,
 }
 
 impl<D: Disk> SpareSegmentWriter<D> {
@@ -376,6 +409,7 @@ impl<D: Disk> SpareSegmentWriter<D> {
     /// # Errors
     /// If the disk fails or is full.
     pub fn make(mut self) -> Result<(), StorageError> {
+        self.made.store(self.sectors, Ordering::Release);
         wal::create_spare(&mut self.disk, self.sectors)
     }
 }

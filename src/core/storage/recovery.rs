@@ -45,6 +45,7 @@ pub(super) struct Segment {
     pub number: u64,
     /// Last log entry before this segment.
     pub previous_entry: Position,
+    pub sectors: u32,
 }
 
 /// Last batch of log entries that was completely written to disk, with its location in the log files.
@@ -196,7 +197,11 @@ impl RecoveredLog {
             segment::read_batches(file, self.max_batch_number, |batch| self.content.apply(batch))?;
 
         // This is now the last segment of the log. Record where it ends, to resume writing there.
-        self.segments.push(Segment { number: file.number, previous_entry: header.previous_entry });
+        self.segments.push(Segment {
+            number: file.number,
+            previous_entry: header.previous_entry,
+            sectors: header.sector_count,
+        });
         self.last_segment_sectors = header.sector_count;
         self.last_segment_end = summary.end;
         self.max_batch_number = summary.max_batch_number;

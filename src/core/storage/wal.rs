@@ -17,6 +17,8 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::StorageError;
 use super::batch::{self, Batch, HardState, Position, StoredEntry};
@@ -24,13 +26,15 @@ use super::disk::{Disk, SECTOR_BYTES, sync_folder};
 use super::recovery::{RecoveredLog, Segment};
 use super::sector::{self, BatchAddress};
 use super::segment::{FIRST_BATCH_SECTOR, FIRST_SEGMENT, Header, segment_name};
-use crate::core::types::limits::{BATCH_BYTES_MAX, SEGMENT_BYTES, crossed};
+use crate::core::types::limits::{BATCH_BYTES_MAX, SEGMENT_BYTES, crossed, limit};
 
 /// Write-ahead log of a Raft member, open for appending.
 #[derive(Debug, Default)]
 pub(super) struct Wal {
-    /// Number of sectors in a new segment, unless a larger batch needs more.
+    /// Most sectors in a new segment, unless a larger batch needs more.
     sectors_per_new_segment: u32,
+    /// Size to which the folder could grow when it was last measured, in bytes.
+    pub room: Option<u64>,
     /// Segments of the log, oldest first. Batches are written to the last one.
     segments: VecDeque<Segment>,
     /// File name of the last segment.
@@ -53,6 +57,8 @@ pub(super) struct Wal {
     has_unsynced_batch: bool,
     /// True if the next log file is already preallocated (filled with zeros).
     has_spare: bool,
+    /// Size of the spare that was made last, perhaps on another thread.
+    pub spare_sectors: Arc<AtomicU32>,
     /// Reusable buffer in which log data is formatted as disk sectors before it is written.
     buffer: Vec<u8>,
 }
@@ -69,7 +75,7 @@ impl Wal {
     pub fn create<D: Disk>(disk: &mut D, segment_bytes: usize) -> Result<Self, StorageError> {
         let sectors_per_new_segment = sectors_per_segment(segment_bytes);
         let mut wal = Self { sectors_per_new_segment, next_batch_number: 1, ..Self::default() };
-        wal.create_segment(disk, FIRST_SEGMENT, sectors_per_new_segment)?;
+        wal.create_segment(disk, FIRST_SEGMENT, 0)?;
         Ok(wal)
     }
 
@@ -168,11 +174,26 @@ impl Wal {
     /// now.
     ///
     /// A spare is needed once half of the current log file is used, unless one exists already.
-    pub const fn needed_spare_sectors(&self) -> Option<u32> {
+    pub fn needed_spare_sectors(&self) -> Option<u32> {
         if self.has_spare || self.next_sector <= self.last_segment_sectors / 2 {
             return None;
         }
-        Some(self.sectors_per_new_segment)
+        Some(self.next_segment_sectors())
+    }
+
+    /// Returns half the size of the log, so that a small log has small files and a large one few.
+    fn next_segment_sectors(&self) -> u32 {
+        let bytes = (self.bytes().0 / 2).min(self.room.unwrap_or(u64::MAX) / 128);
+        let unit = limit!(SEGMENT_BYTES_MIN) as u64;
+        crossed!(SEGMENT_BYTES_MIN, bytes >= 2 * unit);
+        let sectors = (bytes / unit).max(1) * unit / SECTOR_BYTES as u64;
+        sectors.min(self.sectors_per_new_segment.into()) as u32
+    }
+
+    /// Returns the size of all segments, and of those before the last, in bytes.
+    pub fn bytes(&self) -> (u64, u64) {
+        let all = self.segments.iter().map(|it| sector_offset(it.sectors)).sum();
+        (all, all - sector_offset(self.last_segment_sectors))
     }
 
     /// Lets the log use the spare, a file that has been preallocated and synced, as its next log
@@ -220,7 +241,7 @@ impl Wal {
         // Create the new segment. It has the usual size, unless the batch needs more.
         let needed_sectors = HEADER_SECTORS + batch_sectors + END_MARKER_SECTORS;
         let new_number = self.last_segment_number() + 1;
-        self.create_segment(disk, new_number, needed_sectors.max(self.sectors_per_new_segment))?;
+        self.create_segment(disk, new_number, needed_sectors)?;
 
         // Write the end marker only now that the new segment is durable. Recovery treats an end
         // marker without a following segment as a lost file.
@@ -248,8 +269,16 @@ impl Wal {
         &mut self,
         disk: &mut D,
         number: u64,
-        sectors: u32,
+        needed_sectors: u32,
     ) -> Result<(), StorageError> {
+        let spare_sectors = self.spare_sectors.load(Ordering::Acquire);
+        let takes_spare = self.has_spare && spare_sectors >= needed_sectors;
+        let sectors = if takes_spare {
+            spare_sectors
+        } else {
+            needed_sectors.max(self.next_segment_sectors())
+        };
+
         // The header records where the log stands now. Recovery starts from this header once
         // compaction has removed the earlier segments.
         let header = Header {
@@ -262,7 +291,7 @@ impl Wal {
 
         // A new segment file consists of the header, followed by zeros up to its full size.
         let name = segment_name(number);
-        if self.has_spare && sectors == self.sectors_per_new_segment {
+        if takes_spare {
             // We have a spare: a preallocated file of zeros of this size. It only needs the header.
             self.has_spare = false;
             disk.write(SPARE, 0, &self.buffer)?;
@@ -274,11 +303,17 @@ impl Wal {
             disk.sync(&name)?;
         }
 
+        // A spare that has become too small would prevent a larger one.
+        if self.has_spare && spare_sectors < self.next_segment_sectors() {
+            self.has_spare = false;
+            disk.remove(SPARE)?;
+        }
+
         // Sync the folder as well, or a crash could lose the file's name.
         sync_folder(disk)?;
 
         // From now on, batches go to the new segment.
-        self.segments.push_back(Segment { number, previous_entry: self.last_entry });
+        self.segments.push_back(Segment { number, previous_entry: self.last_entry, sectors });
         self.last_segment_name = name;
         self.last_segment_sectors = sectors;
         self.next_sector = FIRST_BATCH_SECTOR;
@@ -367,6 +402,8 @@ fn sectors_per_segment(bytes: usize) -> u32 {
     sectors.max(HEADER_SECTORS + 1 + END_MARKER_SECTORS)
 }
 
+/// Size of the first segments, in bytes. Later ones have a multiple of it.
+const SEGMENT_BYTES_MIN: usize = 64 << 10;
 /// Size of a log file's header, in disk sectors.
 const HEADER_SECTORS: u32 = 1;
 /// Size of the marker that ends a log file, in disk sectors.

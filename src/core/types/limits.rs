@@ -458,7 +458,7 @@ pub const SERVER_REQUEST_IDS_MAX: u64 = 128;
 /// Minimum time between two warnings of the same kind in the log of a server, in milliseconds.
 pub const SERVER_WARNING_PAUSE_MS: u64 = 5_000;
 
-/// Size of a segment of the write-ahead log, in bytes. A larger batch has a segment of its own.
+/// Size to which the segments of the write-ahead log grow, in bytes. A larger batch has a segment of its own.
 pub const SEGMENT_BYTES: usize = 16 << 20;
 
 /// Maximum size of the identity record, which says which node owns a data folder, in bytes.

@@ -73,8 +73,8 @@ pub struct ConnectionTask {
     /// Errors from the latest attempts to connect. They explain why a request could not be sent.
     connect_errors: String,
     is_connected: bool,
-    /// True if the connected node knows only format version 1.
-    is_node_older: bool,
+    /// Format version of the connection.
+    format: u8,
     /// Lag of log time that the connected node has announced, in milliseconds.
     announced_lag_ms: i64,
     /// Lag that belongs to the last response. Unlike the one above, it outlasts the connection.
@@ -121,7 +121,7 @@ impl ConnectionTask {
             address_index: 0,
             connect_errors: String::new(),
             is_connected: false,
-            is_node_older: false,
+            format: FIRST_FORMAT,
             announced_lag_ms: 0,
             lag_ms: Arc::default(),
         }
@@ -143,7 +143,7 @@ impl ConnectionTask {
 
             let connected_at = Instant::now();
             self.is_connected = true;
-            self.is_node_older = connection.receiver.format == FIRST_FORMAT;
+            self.format = connection.receiver.format;
             self.use_connection(connection).await?;
             self.is_connected = false;
             self.handle_disconnect();
@@ -339,7 +339,7 @@ impl ConnectionTask {
             let Some(pending) = self.pending.get(id) else { continue };
             let timeout_ms = time_left(pending.deadline).as_millis() as u64;
             let request = pending.request.clone();
-            let request = if self.is_node_older { request.in_first_format() } else { request };
+            let request = request.in_format(self.format);
             let frame = ClientFrame::Request { id, timeout_ms, request };
             match sender.push(&frame.encode()) {
                 Ok(()) => self.mark_as_sent(id),

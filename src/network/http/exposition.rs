@@ -4,6 +4,7 @@
 //! node does not respond, most metrics are missing.
 
 use std::fmt;
+use std::sync::atomic::Ordering;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, text};
@@ -53,6 +54,7 @@ impl Collector for NodeMetrics {
                 write_clocks(status, details, &mut writer)?;
                 let help = "Size of the log entries in memory";
                 writer.gauge("log", help, Some(Unit::Bytes), details.log_bytes)?;
+                write_quota(&self.node, &mut writer)?;
             }
             if let Some(crdt) = &details.status.crdt {
                 write_replicas(crdt, &mut writer)?;
@@ -72,6 +74,15 @@ impl Collector for NodeMetrics {
         self.write_server(&mut writer)?;
         self.write_raft_activity(&mut writer)
     }
+}
+
+fn write_quota(node: &NodeHandle, writer: &mut MetricWriter<'_>) -> fmt::Result {
+    let [data, quota] = [&node.metrics().data_bytes, &node.metrics().quota_bytes]
+        .map(|it| it.load(Ordering::Relaxed));
+    let help = "Size of the Raft stores, as the quota counts it";
+    writer.gauge("quota_used", help, Some(Unit::Bytes), data)?;
+    let Ok(quota) = i64::try_from(quota) else { return Ok(()) };
+    writer.gauge("quota", "Size beyond which writes that add data fail", Some(Unit::Bytes), quota)
 }
 
 fn write_node(details: &DetailedStatus, writer: &mut MetricWriter<'_>) -> fmt::Result {

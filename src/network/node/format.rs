@@ -7,32 +7,37 @@
 //! - marks its directory, so that an older release refuses to open it.
 
 use crate::adapters::transport::{ALL_FORMATS, Formats};
-use crate::core::kv::{FIRST_FORMAT, NEWEST_FORMAT};
+use crate::core::kv::{FIRST_FORMAT, SHAPES_FORMAT};
 use crate::core::raft;
 
-/// Progress of the cluster towards the newest format version.
+/// Progress of the cluster from the first format version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FormatPhase {
     /// Some member may run an older release.
     Mixed,
-    /// The node is starting, or all members know the newest format and the leader is about to switch.
+    /// The node is starting, or all members know a newer format and the leader is about to switch.
     Expected,
-    Switched,
+    /// The cluster has this format version.
+    Switched(u8),
 }
 
 impl FormatPhase {
     /// Returns the phase of a node that starts with this encoded identity.
     pub fn at_start(identity: Option<&[u8]>) -> Self {
-        if matches!(identity, Some([NEWEST_FORMAT, ..])) { Self::Switched } else { Self::Expected }
+        match identity {
+            Some(&[format @ (SHAPES_FORMAT..), ..]) => Self::Switched(format),
+            _ => Self::Expected,
+        }
     }
 
     /// Returns the phase after a step of the Raft node.
     ///
     /// A switch is final, although a restarted node may have to apply it again.
     pub fn after_step(self, node: &raft::Node) -> Self {
-        if self == Self::Switched || node.machine().format() == NEWEST_FORMAT {
-            Self::Switched
-        } else if node.are_all_members_upgraded() {
+        let format = self.format().max(node.machine().format());
+        if format > FIRST_FORMAT {
+            Self::Switched(format)
+        } else if node.common_format() > FIRST_FORMAT {
             Self::Expected
         } else {
             Self::Mixed
@@ -41,7 +46,7 @@ impl FormatPhase {
 
     /// Returns the format version of the cluster.
     pub fn format(self) -> u8 {
-        if self == Self::Switched { NEWEST_FORMAT } else { FIRST_FORMAT }
+        if let Self::Switched(format) = self { format } else { FIRST_FORMAT }
     }
 
     /// Returns the formats in which this node may talk to another node.

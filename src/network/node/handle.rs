@@ -5,6 +5,7 @@
 //! that its state machine is recent enough, and then uses the copy in its own thread.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
@@ -36,6 +37,22 @@ pub struct NodeHandle {
     pub(super) metrics: Arc<Metrics>,
     /// Limits how many backups the node sends to all clients at the same time.
     pub(super) backup_permits: Arc<Semaphore>,
+    pub(super) direct_reads: Arc<DirectReads>,
+}
+
+/// The permission of a sole member to read its published state without asking it.
+#[derive(Default)]
+pub(super) struct DirectReads {
+    /// End of the permission, on the node's monotonic clock.
+    pub until_ms: AtomicU64,
+    has_ended: AtomicBool,
+}
+
+impl DirectReads {
+    /// Ends the permission for good, whatever the driver still grants.
+    pub fn end(&self) {
+        self.has_ended.store(true, Ordering::SeqCst);
+    }
 }
 
 /// Copy of a node's state for readers. They wait only while the node applies a small batch.
@@ -83,9 +100,25 @@ impl NodeHandle {
     /// A [`Failure`] that says why the request failed, and whether it may have had an effect.
     pub async fn request(&self, request: Request, timeout: Duration) -> Result<Success, Failure> {
         let timer = self.metrics.start_request(&request);
-        let result = self.send_request(request, timeout).await;
+        // A loop of direct reads must let the other tasks of its thread run.
+        #[cfg(not(simulated))]
+        tokio::task::coop::consume_budget().await;
+        let result = match self.confirm_directly(&request) {
+            Some(success) => Ok(success),
+            None => self.send_request(request, timeout).await,
+        };
         timer.stop(&result);
         result
+    }
+
+    /// Returns the result of a read for which the node need not be asked.
+    pub(super) fn confirm_directly(&self, request: &Request) -> Option<Success> {
+        let DirectReads { until_ms, has_ended } = &*self.direct_reads;
+        let is_direct = matches!(request, Request::Read)
+            && self.monotonic.now().0 < until_ms.load(Ordering::SeqCst)
+            && !has_ended.load(Ordering::SeqCst)
+            && !self.inbox.is_closed();
+        is_direct.then(|| Success::Read { index: self.published.borrow().applied })
     }
 
     async fn send_request(&self, request: Request, timeout: Duration) -> Result<Success, Failure> {

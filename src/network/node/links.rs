@@ -513,7 +513,7 @@ mod tests {
             name: "n".into(),
             address: address.clone(),
         };
-        let (_phase, format_phase) = watch::channel(FormatPhase::Switched);
+        let (_phase, format_phase) = watch::channel(FormatPhase::Switched(2));
         let (sender, frames) = mpsc::unbounded_channel();
         let task = LinkTask {
             address,

@@ -189,8 +189,9 @@ impl Acceptor {
     async fn refuse_older_node(&self, peer: Greeting, from: SocketAddr) {
         let why = format!(
             "{} runs an older release of Plimsoll, and the cluster has format version \
-             {NEWEST_FORMAT}; upgrade that node",
-            peer.name
+             {}; upgrade that node",
+            peer.name,
+            self.node.format_phase.borrow().format()
         );
         self.report_rejection(ConnectionRejection::Handshake, from, &why);
         _ = self.node.inbox.send(Input::RefusedOlderNode(peer.address)).await;

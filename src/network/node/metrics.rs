@@ -144,6 +144,10 @@ pub struct Metrics {
     rejections: [Counter; ConnectionRejection::ALL.len()],
     #[cfg_attr(not(any(feature = "grpc", feature = "http")), allow(dead_code))]
     pub(crate) server: Arc<ServerMetrics>,
+    /// Size of the Raft stores, as the quota counts it.
+    pub(crate) data_bytes: AtomicU64,
+    /// The quota, or `u64::MAX` without one.
+    pub(crate) quota_bytes: AtomicU64,
     /// Failed attempts to connect to a member.
     pub connects_failed: Counter,
     /// Number of open watches (subscriptions to key changes), whether remote or in this process.
@@ -181,6 +185,8 @@ impl Default for Metrics {
             bytes_received: Default::default(),
             rejections: Default::default(),
             server: Arc::default(),
+            data_bytes: AtomicU64::new(0),
+            quota_bytes: AtomicU64::new(u64::MAX),
             connects_failed: Counter::default(),
             watches: Gauge::default(),
             applied: Counter::default(), // Applied commands.

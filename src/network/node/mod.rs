@@ -203,12 +203,20 @@ impl ClusterNode {
         options: NodeOptions,
         random: RandomNumbers,
     ) -> Result<Self> {
-        let Disks { raft, crdt } = disks;
+        Self::open_with_quota(disks, options, random, None).await
+    }
+
+    /// `quota` is in bytes. None derives it from the memory, and `u64::MAX` ignores the disk too.
+    pub(crate) async fn open_with_quota<D: SharedDisk + Send + 'static>(
+        Disks { raft, crdt }: Disks<D>,
+        options: NodeOptions,
+        random: RandomNumbers,
+        quota: Option<u64>,
+    ) -> Result<Self> {
         let metadata = PublishedMetadata::from_options(&options)?.encode();
         let mut monitor = HealthMonitor::default();
         let disk_timer = monitor.watch_disk(&raft, "Raft log");
         let (storage, recovered, identity) = open_storage(raft, options.storage, random.id).await?;
-        let own_id = MemberId(identity.id.0);
         let replica_disk = match crdt {
             Some(disk) => {
                 Some(replica_driver::open_disk(disk, &mut monitor, &options, &identity).await?)
@@ -234,6 +242,7 @@ impl ClusterNode {
             health: monitor.health.subscribe(),
             monotonic: Arc::clone(&options.monotonic),
             metrics: Arc::default(),
+            direct_reads: Arc::default(),
             backup_permits: Arc::new(Semaphore::new(CLIENT_BACKUPS_MAX)),
         };
 
@@ -246,7 +255,7 @@ impl ClusterNode {
         let listeners = start_listeners(&options, &identity, &handle, &members_receiver).await?;
         let context = replica_driver::Context {
             options: options.clone(),
-            own_id,
+            own_id: MemberId(identity.id.0),
             start_number: identity.start,
             seed: random.seed,
             metadata,
@@ -266,6 +275,8 @@ impl ClusterNode {
             monitor,
             disk_timer,
             known_formats: BTreeMap::new(),
+            quota,
+            direct_reads: Arc::clone(&handle.direct_reads),
             random,
             gossip,
             members,

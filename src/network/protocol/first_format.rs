@@ -1,13 +1,16 @@
-//! Converts messages for a node or client that knows only format version 1.
+//! Converts messages for a node or client that knows only an older format version.
 
 use super::{ClientRequest, ClientResponse, ReplicaRequest};
+use crate::core::kv::reduce_put;
 
 impl ClientRequest {
-    /// Removes the shapes of all values.
-    pub fn in_first_format(mut self) -> Self {
+    /// Removes what a format version can't express.
+    pub fn in_format(mut self, format: u8) -> Self {
         match &mut self {
-            Self::Write(command) => _ = command.action.remove_shapes(),
-            Self::Replica(_, ReplicaRequest::Put { value, .. }) => *value = value.without_shape(),
+            Self::Write(command) => command.action.reduce_to_format(format),
+            Self::Replica(_, ReplicaRequest::Put { value, ttl, .. }) => {
+                reduce_put(value, ttl, format)
+            }
             _ => {}
         }
         self

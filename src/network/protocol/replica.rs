@@ -3,7 +3,7 @@
 use super::{Decoded, OVERHEAD_BYTES, read_flag, read_page_query, write_page_query};
 use crate::core::crdt::{Stamp, VisibleValue};
 use crate::core::gossip::ReplicaKind;
-use crate::core::kv::wire::{decode_key, encode_key};
+use crate::core::kv::wire::{decode_key, decode_ttl, encode_key, encode_ttl};
 use crate::core::kv::{KeyPage, QualifiedKey};
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::{Reader, Writer};
@@ -80,7 +80,7 @@ impl ReplicaRequest {
                 writer.byte(PUT);
                 encode_key(writer, key);
                 writer.bytes(value.as_bytes());
-                writer.optional(ttl.map(Ttl::as_ms));
+                encode_ttl(writer, *ttl);
             }
             Self::Delete(key) => {
                 writer.byte(DELETE);
@@ -107,7 +107,7 @@ impl ReplicaRequest {
                 let key = decode_key(reader)?;
                 let value = reader.bytes("a value")?;
                 let value = Encoded::from_bytes(value).map_err(|_| reader.expected("a value"))?;
-                Self::Put { key, value, ttl: read_ttl(reader)? }
+                Self::Put { key, value, ttl: decode_ttl(reader)? }
             }
             DELETE => Self::Delete(decode_key(reader)?),
             _ => return Err(reader.expected("a request type")),
@@ -162,12 +162,4 @@ pub(super) fn read_page(reader: &mut Reader) -> Decoded<KeyPage<VisibleValue>> {
 /// Estimates the encoded size of a replica's value in bytes, without its key.
 pub(super) fn value_bytes(stored: &VisibleValue) -> usize {
     OVERHEAD_BYTES + stored.value.len()
-}
-
-fn read_ttl(reader: &mut Reader) -> Decoded<Option<Ttl>> {
-    let Some(ms) = reader.optional("a time to live")? else { return Ok(None) };
-    match Ttl::from_ms(ms) {
-        Ok(Some(ttl)) => Ok(Some(ttl)),
-        Ok(None) | Err(_) => Err(reader.expected("a time to live")),
-    }
 }

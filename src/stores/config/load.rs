@@ -39,6 +39,8 @@ pub struct Config {
     skipped: Vec<SkippedEntry>,
     cluster: Option<ClusterOptions>,
     grpc: Option<GrpcOptions>,
+    /// `cluster.raft.quota` in bytes: None for `auto`, and the greatest number for `off`.
+    pub(crate) quota: Option<u64>,
     /// File and line of the `cluster` section, even if the cluster is disabled.
     cluster_origin: Option<Origin>,
 }
@@ -211,8 +213,10 @@ impl Config {
             }
             None => self.cluster_origin = Some(fields.origin.clone()),
         }
-        let (cluster, grpc) = cluster::read(fields).unzip();
-        (self.cluster, self.grpc) = (cluster, grpc.flatten());
+        (self.cluster, self.grpc, self.quota) = match cluster::read(fields) {
+            Some((cluster, grpc, quota)) => (Some(cluster), grpc, quota),
+            None => (None, None, None),
+        };
     }
 
     /// Returns a problem for each entry with the id of an earlier entry.

@@ -39,7 +39,7 @@ impl OpenNode {
         if options.raft.role == RaftRole::Client {
             return Self::client_of_cluster(options);
         }
-        Ok(Self::direct(RunningNode::start(options, entries, None).await??))
+        Ok(Self::direct(RunningNode::start(options, entries, None, None).await??))
     }
 
     pub(super) fn direct(running: RunningNode) -> Self {

@@ -61,6 +61,7 @@ impl RunningNode {
     pub(super) async fn start(
         options: &ClusterOptions,
         entries: &[RegistryEntry],
+        quota: Option<u64>,
         sharing: Option<Sharing<'_>>,
     ) -> Result<Result<Self>> {
         // Check everything before the first change on disk, so that a failed start leaves nothing behind.
@@ -95,7 +96,9 @@ impl RunningNode {
         // Bind only now: the process that held the folder locks may also have held the address.
         #[cfg(feature = "http")]
         let listener = bind_http(options).await?;
-        let node = ClusterNode::open_on(disks, node_options, RandomNumbers::from_system()).await?;
+        let node =
+            ClusterNode::open_with_quota(disks, node_options, RandomNumbers::from_system(), quota)
+                .await?;
         let handle = node.handle();
         tokio::spawn(watch_folders(handle.clone(), locks.clone()));
         let serve = |socket| LocalServer::start(socket, handle.clone(), options.name.clone());

@@ -155,7 +155,7 @@ impl MemoryStore {
         // The epoch identifies this store. It is part of every entry's version, so that versions
         // from different stores never match.
         let mut machine = StateMachine::new(epoch);
-        machine.switch_format(0);
+        machine.switch_format(0, crate::core::kv::NEWEST_FORMAT);
 
         // The store keeps a weak reference to itself. When a caller later watches for changes, the
         // watch uses that reference to read the store without keeping it alive.
@@ -231,6 +231,13 @@ impl MemoryStore {
     fn apply_unless_full(&self, mut command: Command) -> Result<(Action, CommandResult)> {
         let mut machine = self.write_lock()?;
         let now = self.clock.now();
+        // This store keeps the lag outside its state machine.
+        for write in command.action.writes_mut() {
+            if let Write::Put { ttl: Some(ttl), .. } = write {
+                let in_log_time = |at: UnixMillis| at.0.saturating_add_signed(-self.lag_ms());
+                *ttl = ttl.with_deadline(ttl.deadline().map(in_log_time).map(UnixMillis));
+            }
+        }
 
         match machine.free_space_for(command.action.writes(), self.entries_max, now) {
             FreeSpace::Enough => {}

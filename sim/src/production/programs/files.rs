@@ -28,6 +28,8 @@ pub(super) struct FileSystem {
     descriptors: BTreeMap<u64, (ProcessId, Option<Inode>)>,
     last_number: u64,
     pub is_full: bool,
+    /// Size to which each folder can grow, in bytes.
+    room: Option<u64>,
     /// Number of syncs that will fail. Their data stays for a later one, as in the cache of a device.
     pub failing_syncs: u64,
 }
@@ -77,6 +79,11 @@ impl FileSystem {
     /// Returns the disks of the folders that have data.
     pub fn disks(&mut self) -> Vec<&mut MemDisk> {
         self.folders.values_mut().map(|it| &mut it.disk).filter(|disk| disk.bytes() > 0).collect()
+    }
+
+    pub fn set_room(&mut self, bytes: Option<u64>) {
+        self.room = bytes;
+        self.disks().into_iter().for_each(|disk| disk.set_capacity(bytes));
     }
 
     pub fn has_lock(&self, process: ProcessId) -> bool {
@@ -161,6 +168,10 @@ impl Descriptor for Open {
             Some(note) => Ok(note.clone()),
             None => self.on_disk(&mut system, |disk, name| disk.read(name).map(Vec::from)),
         }
+    }
+
+    fn room(&self) -> Option<u64> {
+        Some(self.files.lock().room.unwrap_or(1 << 40))
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<()> {

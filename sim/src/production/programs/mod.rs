@@ -2,7 +2,7 @@
 //!
 //! Several share one data folder, alone or as a node of a cluster of three. Each module imports only
 //! those that come after it in this list:
-//! - `scenes` play before and after the history, and `faults` hit the programs during it.
+//! - `scenes` and `quota` play before and after the history, and `faults` hit the programs during it.
 //! - `lifetime` starts and ends a program. Its tasks are `replicas`, `calls`, `watches` and `locks`.
 //! - `program` has the checks of each call.
 //! - `state` is what all share, and the `ledger` what the nodes have applied.
@@ -16,6 +16,7 @@ mod ledger;
 mod lifetime;
 mod locks;
 mod program;
+mod quota;
 mod replicas;
 mod scenes;
 mod state;
@@ -159,6 +160,11 @@ impl Run {
             self.play(Program::take_things_away).await?;
         } else if rng.chance(500_000) {
             self.play(Program::write_on_both_sides).await?;
+        }
+        match rng.below(4) {
+            0 => self.play(Program::fill_the_quota).await?,
+            1 if !is_cluster => self.play(Program::fill_the_disk).await?,
+            _ => {}
         }
         let mut state = self.shared.lock();
         state.event_log.add(None, EventKind::Major, format_args!("end of the run"));

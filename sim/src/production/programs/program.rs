@@ -41,11 +41,15 @@ impl Program {
     }
 
     pub fn config_with(&self, more_entries: &str) -> Config {
+        let threshold = self.shared.plan.snapshot_threshold;
+        self.config_with_raft(&format!("snapshot_threshold: {threshold}"), more_entries)
+    }
+
+    pub fn config_with_raft(&self, raft: &str, more_entries: &str) -> Config {
         let computer = self.computer;
         let addresses =
             |address: fn(u8) -> std::net::SocketAddr| [0, 1, 2].map(|it| address(it).to_string());
-        let raft =
-            format!("data_dir: /data, snapshot_threshold: {}", self.shared.plan.snapshot_threshold);
+        let raft = format!("data_dir: /data, {raft}");
         let cluster = match computer {
             _ if !self.shared.is_cluster() => format!("raft: {{clock_bound: 1s, {raft}}}"),
             REMOTE => format!(

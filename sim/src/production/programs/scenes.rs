@@ -3,15 +3,19 @@
 use std::time::Duration;
 
 use madsim::time::{sleep, timeout};
-use plimsoll::{Actor, ListQuery, LockOptions, Plimsoll, Result, StoreHandle, Ttl, WatchQuery};
+use plimsoll::clock::{Clock as _, UnixMillis};
+use plimsoll::store::RawWallClock;
+use plimsoll::{
+    Actor, ListQuery, LockOptions, Plimsoll, PutOptions, Result, StoreHandle, Ttl, WatchQuery,
+};
 
 use super::faults::links_of;
 use super::program::{Program, SECOND};
 use crate::production::event_log::EventKind;
 use crate::production::remote_clients::has_reason;
 use crate::promises::{
-    LATER_WRITE_WINS, LOCK_FOLLOWS_ITS_ENTRY, LOST_FOLDER_IS_NOTICED, NOT_EARLY, NOT_LATE,
-    POSITION_IS_RIGHT,
+    DEADLINE_IS_REPORTED, LATER_WRITE_WINS, LOCK_FOLLOWS_ITS_ENTRY, LOST_FOLDER_IS_NOTICED,
+    NOT_EARLY, NOT_LATE, POSITION_IS_RIGHT,
 };
 
 const MINUTE: Duration = Duration::from_mins(1);
@@ -49,6 +53,21 @@ impl Program {
                 );
             }
         }
+        // A deadline is a time of day in every store, also for the client of a node.
+        let client = Plimsoll::open(self.config()).await?;
+        for name in ["app:locks", "app:memory", "app:volatile"] {
+            let (store, deadline) = (client.store(name).await?, RawWallClock.now().after(5_000));
+            let ttl = Some(Ttl::until(deadline, UnixMillis(0)));
+            let found =
+                store.put("dated", true, PutOptions { ttl, ..PutOptions::default() }).await?;
+            if found.expires_at != Some(deadline) {
+                self.fail(
+                    DEADLINE_IS_REPORTED
+                        .broken(format!("{name} stores {deadline:?} as {:?}", found.expires_at)),
+                );
+            }
+        }
+        client.close().await;
         engine.close().await;
         Ok(())
     }
@@ -116,13 +135,34 @@ impl Program {
         Ok(())
     }
 
+    async fn sleep_and_read(&self, stores: [&StoreHandle; 2]) -> Result<()> {
+        self.shared.computers.kernel().slept += 2 * MINUTE;
+        for store in stores {
+            let later = async {
+                sleep(Duration::from_millis(1)).await;
+                store.has("brief").await
+            };
+            if tokio::try_join!(store.has("brief"), later)? != (false, false) {
+                let violation =
+                    NOT_LATE.broken(format!("an entry of {} outlasts a sleep", store.id()));
+                self.fail(
+                    violation
+                        .witness(format_args!("program {} ends a lock by the sleep", self.seat)),
+                );
+            }
+        }
+        Ok(())
+    }
+
     /// Takes locks, entries and the folder away from two engines: one has the node, one is its client.
     pub(super) async fn take_things_away(self) -> Result<()> {
         let ((engine, first), (_other, second)) =
             (self.open_and_write().await?, self.open_and_write().await?);
         let (stores, memory) = ([&first, &second], engine.store("app:memory").await?);
         let root = self.shared.computers.files(0).open("/").expect("the root exists");
-        memory.set("brief", true, Ttl::from_ms(20_000)?).await?;
+        for store in [&memory, &first] {
+            store.set("brief", true, Ttl::from_ms(20_000)?).await?;
+        }
         for cause in ["delete", "overwrite", "sleep", "move of the folder"] {
             let lock = self.pick(&stores).lock(cause, LockOptions::default().ttl(MINUTE)).await?;
             let lost = tokio::spawn(async move { lock.lost().await });
@@ -131,7 +171,7 @@ impl Program {
             match cause {
                 "delete" => _ = first.delete(cause, None).await?,
                 "overwrite" => first.set(cause, true, None).await?,
-                "sleep" => self.shared.computers.kernel().slept += 2 * MINUTE,
+                "sleep" => self.sleep_and_read([self.pick(&stores), &memory]).await?,
                 _ => root.rename_at("data", "moved").expect("the folder exists"),
             }
             if timeout(2 * SECOND, lost).await.is_err() {
@@ -141,13 +181,6 @@ impl Program {
                         .witness(format_args!("program {} ends a lock by the {cause}", self.seat)),
                 );
             }
-        }
-        if memory.has("brief").await? {
-            self.fail(
-                NOT_LATE
-                    .broken("an entry of a memory store outlasts a sleep")
-                    .witness(format_args!("program {} ends a lock by the sleep", self.seat)),
-            );
         }
 
         sleep(SECOND).await;

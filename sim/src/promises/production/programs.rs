@@ -59,3 +59,8 @@ pub(crate) const LOST_FOLDER_IS_NOTICED: Promise = Promise {
     name: "lost folder is noticed",
     sentence: "while the data folder is gone, the calls of a program that has written fail, and create no new one",
 };
+
+pub(crate) const FULL_STORE_LIVES: Promise = Promise {
+    name: "full store lives",
+    sentence: "a store rejects the data beyond its quota, and goes on with reads, deletes, expiry and locks",
+};

@@ -1,12 +1,14 @@
-//! Rolling upgrade from format version 1 to 2, in the scenario `upgrade`.
+//! Rolling upgrade from format version 1 or 2 to the newest, in the scenario `upgrade`.
 //!
 //! Each host begins with the older release, and a start may upgrade it. The simulator reports no
-//! formats to an older node, so that node never proposes the switch. It could still read what the
-//! real older release cannot, so `promises::raft::known_format` checks all that it receives.
+//! newer format to an older node, so that node never proposes the switch. It could still read what
+//! the real older release cannot, so `promises::raft::known_format` checks all that it receives.
 //!
-//! A client of an upgraded node gives its strings a shape. After the switch, a real cluster refuses
-//! older nodes; here, the remaining hosts are upgraded at that moment.
+//! A client of an upgraded node gives its strings a shape, and some puts a deadline. After the switch,
+//! a real cluster refuses older nodes; here, the remaining hosts are upgraded at that moment.
 
+use plimsoll::clock::UnixMillis;
+use plimsoll::entry::Ttl;
 use plimsoll::kv::{Action, NEWEST_FORMAT, Write};
 use plimsoll::raft::{AppliedCommand, Envelope, Node, RaftId, Request};
 use plimsoll::value::{Encoded, Shape};
@@ -25,6 +27,8 @@ impl RaftPart<'_> {
         let is_drawn = self.run.plan.is_upgrade() && Rng::new(seed).chance(UPGRADES_PER_MILLION);
         if is_drawn || self.hosts[index].raft.is_upgraded {
             self.upgrade(index);
+        } else if let (2, Some(node)) = (self.older_format(), &mut self.hosts[index].raft.node) {
+            node.handle_known_format(node.id(), 2);
         }
     }
 
@@ -36,8 +40,15 @@ impl RaftPart<'_> {
         }
     }
 
-    fn is_upgraded(&self, id: RaftId) -> bool {
-        self.hosts[crate::world::host_of(id)].raft.is_upgraded
+    fn older_format(&self) -> u8 {
+        1 + u8::from(
+            self.run.plan.is_upgrade() && self.run.plan.fault_free_seed().is_multiple_of(3),
+        )
+    }
+
+    fn known_format(&self, id: RaftId) -> u8 {
+        let is_upgraded = self.hosts[crate::world::host_of(id)].raft.is_upgraded;
+        if is_upgraded { NEWEST_FORMAT } else { self.older_format() }
     }
 
     /// Does the work of the handshake before a node receives a message.
@@ -49,11 +60,12 @@ impl RaftPart<'_> {
         if !self.run.plan.is_upgrade() {
             return Ok(());
         }
-        let format = if self.is_upgraded(envelope.from) { NEWEST_FORMAT } else { 1 };
-        let member = &mut self.hosts[receiver].raft;
-        match &mut member.node {
-            Some(node) if member.is_upgraded => node.handle_known_format(envelope.from, format),
-            _ => check_readable_by_older_node(envelope)?,
+        let (sender, own) = (self.known_format(envelope.from), self.known_format(envelope.to));
+        if let Some(node) = self.hosts[receiver].raft.node.as_mut().filter(|_| own > 1) {
+            node.handle_known_format(envelope.from, sender.min(own));
+        }
+        if own < NEWEST_FORMAT {
+            check_readable_by_older_node(envelope, own)?;
         }
         Ok(())
     }
@@ -62,11 +74,10 @@ impl RaftPart<'_> {
     pub(super) fn add_shapes(&mut self, index: HostIndex, request: &mut Request) {
         let (Request::Write(command), true) = (request, self.run.plan.is_upgrade()) else { return };
         let host = &self.hosts[index];
-        self.raft.checker.shapes.record_request(host.node(), command);
         let writes = match &mut command.action {
             Action::Write { write, .. } if host.raft.is_upgraded => std::slice::from_mut(write),
             Action::Transact { writes, .. } if host.raft.is_upgraded => writes,
-            _ => return,
+            _ => &mut [],
         };
         for write in writes {
             if let Write::Put { value, .. } = write
@@ -74,7 +85,14 @@ impl RaftPart<'_> {
             {
                 *value = shaped;
             }
+            // A deadline in the past also gives 1 ms, so the history holds with and without it.
+            if let Write::Put { ttl: Some(ttl), .. } = write
+                && ttl.as_ms() == 1
+            {
+                *ttl = Ttl::until(UnixMillis(1), UnixMillis(1));
+            }
         }
+        self.raft.checker.shapes.record_request(host.node(), command);
     }
 
     /// Checks the format of a command that the first node has applied.
@@ -87,8 +105,10 @@ impl RaftPart<'_> {
             return Ok(());
         }
         let node = self.hosts[index].node().expect("only a running node applies commands");
-        let older = node.members().keys().copied().find(|id| !self.is_upgraded(*id));
-        if self.raft.checker.shapes.check_applied(node, applied, older)? {
+        let oldest = node.members().keys().map(|id| (self.known_format(*id), *id)).min();
+        if self.raft.checker.shapes.check_applied(node, applied, oldest)?
+            > Some(self.older_format())
+        {
             self.hosts.indexes().for_each(|index| self.upgrade(index));
         }
         Ok(())
@@ -96,7 +116,7 @@ impl RaftPart<'_> {
 
     /// Checks at the end of a run that the cluster has switched if it could.
     pub(super) fn check_upgrade_has_ended(&self, leader: &Node) -> Result<(), Violation> {
-        let has_older_member = leader.members().keys().any(|id| !self.is_upgraded(*id));
+        let has_older_member = leader.members().keys().any(|id| self.known_format(*id) == 1);
         if has_older_member { Ok(()) } else { check_switched(leader) }
     }
 }

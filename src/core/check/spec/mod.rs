@@ -224,7 +224,7 @@ impl Spec {
                 OperationResult::Deleted(was_present)
             }
             Operation::Put { value, options, .. } => {
-                let deadline = options.ttl.map(|ttl| now.after(ttl.as_ms()));
+                let deadline = options.ttl.map(|ttl| now.after(ttl.ms_from(now)));
                 let stored = StoredEntry { value: value.clone(), version, deadline };
                 let entry = stored.to_entry(operation.key());
 

@@ -384,7 +384,7 @@ impl<'a> Replay<'a> {
                 Executed { expected: ExpectedResult::Deleted(old_entry.is_some()), old_entry }
             }
             Effect::Put { value, ttl } => {
-                let deadline = ttl.map(|ttl| self.time.after(ttl.as_ms()));
+                let deadline = ttl.map(|ttl| self.time.after(ttl.ms_from(self.time)));
                 let entry = StoredEntry { key, value, version, deadline, written_by: step };
                 let old_entry = self.put(keyspace, entry);
                 Executed { expected: ExpectedResult::Put(entry), old_entry }

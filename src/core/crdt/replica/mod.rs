@@ -302,6 +302,7 @@ impl Replica {
 
     /// Returns the time at which a value expires if it is written now with this TTL.
     fn deadline_after(&self, ttl: Ttl) -> UnixMillis {
+        let ttl = ttl.deadline().map_or(ttl, |it| Ttl::until(it, self.state.map.expiry_clock()));
         self.state.map.expiry_clock().after(ttl.as_ms())
     }
 

@@ -349,6 +349,7 @@ impl Parts {
             epoch: EPOCH,
             revision: self.revision,
             log_time,
+            format: FIRST_FORMAT,
             switched_at: None,
             entries,
             sessions,

@@ -46,8 +46,8 @@ impl Node {
     /// this node.
     fn apply_command(&mut self, entry: Entry) {
         let Entry { index, term, context: encoded_origin, data, .. } = entry;
-        if LogEntry::is_format_switch(&data) {
-            self.machine.switch_format(index);
+        if let Some(format) = LogEntry::switches_to(&data) {
+            self.machine.switch_format(index, format);
         }
         let Ok(LogEntry { stamp: timestamp, command }) = LogEntry::decode(data) else {
             return self.stop(&format!("the command at index {index} can't be read"));

@@ -38,7 +38,9 @@ impl Node {
             members,
             members_changed_at,
             is_removed,
-            upgraded,
+            known_formats,
+            // Only a real node has limits, and without them the quota has no effect.
+            quota: _,
             writes,
             reads,
             membership_change_request,
@@ -55,7 +57,7 @@ impl Node {
         (id, incarnation, cluster, stop_reason, clock_found_wrong_ms).hash(hasher);
         (machine.digest(), applied_index, members_changed_at, is_removed).hash(hasher);
         members.keys().for_each(|member| member.hash(hasher));
-        (membership_change_request, upgraded).hash(hasher);
+        (membership_change_request, known_formats).hash(hasher);
         format!("{leadership:?}{clocks:?}{writes:?}{reads:?}").hash(hasher);
         format!("{snapshots:?}{snapshot_sender:?}{snapshot_receiver:?}").hash(hasher);
         deferred_work.iter().for_each(|work| work.hash_content(hasher));

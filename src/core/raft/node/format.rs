@@ -1,19 +1,21 @@
-//! Switches the cluster to the newest [format version](crate::kv::NEWEST_FORMAT), once all members
+//! Switches the cluster to a newer [format version](crate::kv::NEWEST_FORMAT), once all members
 //! know it.
 //!
 //! 1. The driver reports which format this node knows, and which one each node knows that connects.
-//! 2. When all voters and learners know version 2, the leader appends the entry that switches.
-//! 3. Until its log has that entry, the leader removes the shapes from all values. So does a
-//!    follower that forwards a write to an older leader.
+//! 2. When all voters and learners know version 2, the leader appends the entry that switches. It
+//!    switches to a later version only for a command that needs it, because there is no way back.
+//! 3. Until its log has that entry, the leader removes from each command what the format can't
+//!    express. So does a follower that forwards a write to an older leader.
 //!
-//! A member receives an entry only after all earlier ones, so nothing of version 2 reaches it before
-//! the switch. A member that returns to an older release in the meantime stops at the switch, and
-//! cannot diverge. Without step 1, a node never proposes the switch.
+//! A member receives an entry only after all earlier ones, so nothing new reaches it before the
+//! switch. A member that returns to an older release in the meantime stops at the switch, and
+//! cannot diverge. Without step 1, a node never proposes a switch.
 
 use bytes::Bytes;
 
 use super::Node;
-use crate::core::kv::{LogEntry, NEWEST_FORMAT, decode_command, encode_command};
+use super::writes::EncodedCommand;
+use crate::core::kv::{FIRST_FORMAT, LogEntry, SHAPES_FORMAT, encode_command};
 use crate::core::raft::message::ForwardRejection;
 use crate::core::raft::{Now, RaftId};
 use crate::core::types::limits::RAFT_MEMBERS_MAX;
@@ -22,77 +24,71 @@ impl Node {
     /// Reports the newest format version that a node knows: this one, or one that has connected.
     pub fn handle_known_format(&mut self, id: RaftId, format: u8) {
         // Nodes that never become members must not fill the memory.
-        if self.upgraded.len() > 4 * RAFT_MEMBERS_MAX {
-            self.upgraded.retain(|id| *id == self.id || self.members.contains_key(id));
+        if self.known_formats.len() > 4 * RAFT_MEMBERS_MAX {
+            self.known_formats.retain(|id, _| *id == self.id || self.members.contains_key(id));
         }
-        if format >= NEWEST_FORMAT {
-            self.upgraded.insert(id);
-        } else {
-            self.upgraded.remove(&id);
-        }
+        self.known_formats.insert(id, format);
     }
 
-    /// Returns true if this node knows that all members know the newest format.
-    pub(crate) fn are_all_members_upgraded(&self) -> bool {
-        self.members.keys().all(|id| self.upgraded.contains(id))
+    fn known_format(&self, id: &RaftId) -> u8 {
+        self.known_formats.get(id).copied().unwrap_or(FIRST_FORMAT)
     }
 
-    /// Returns true if the state machine has switched, or an unapplied entry of the log switches it.
-    pub(super) fn has_switch_in_log(&self) -> bool {
+    /// Returns the newest format of which this node knows that all members know it.
+    pub(crate) fn common_format(&self) -> u8 {
+        self.members.keys().map(|id| self.known_format(id)).fold(u8::MAX, u8::min)
+    }
+
+    /// Returns the format of the state machine after all entries of the log.
+    pub(super) fn format_of_log(&self) -> u8 {
         let unapplied = self.applied_index + 1..=self.log().last_index();
-        self.machine.format() == NEWEST_FORMAT
-            || unapplied
-                .filter_map(|index| self.log().entry(index))
-                .any(|entry| LogEntry::is_format_switch(&entry.data))
+        unapplied
+            .filter_map(|index| LogEntry::switches_to(&self.log().entry(index)?.data))
+            .fold(self.machine.format(), u8::max)
     }
 
-    pub(super) fn propose_switch_if_due(&mut self, now: Now) {
-        let Some(mut leadership) = self.leadership else { return };
+    /// On the leader, switches to the `wanted` format, or as far towards it as all members allow.
+    pub(super) fn propose_switch_if_due(&mut self, wanted: u8, now: Now) {
+        let Some(mut leadership) = self.leadership.filter(|it| it.format < wanted) else { return };
+        let format = wanted.min(self.common_format());
         // A change in the log may add a member that is not in `members` yet.
-        let is_due = !leadership.has_switched
-            && self.is_leader()
-            && self.are_all_members_upgraded()
-            && !self.has_unapplied_membership_change();
-        if is_due {
-            let entry = LogEntry::format_switch(leadership.timestamp(now));
-            leadership.has_switched = self.raw_node.propose(Vec::new(), entry).is_ok();
-            self.leadership = Some(leadership);
+        if leadership.format < format && self.is_leader() && !self.has_unapplied_membership_change()
+        {
+            let entry = LogEntry::format_switch(leadership.timestamp(now), format);
+            if self.raw_node.propose(Vec::new(), entry).is_ok() {
+                leadership.format = format;
+                self.leadership = Some(leadership);
+            }
         }
     }
 
     /// Returns a command as the leader may append it now.
     pub(super) fn in_format_of_log(
         &mut self,
-        command: &Bytes,
+        command: &EncodedCommand,
         now: Now,
     ) -> Result<Bytes, ForwardRejection> {
-        self.propose_switch_if_due(now);
-        if self.leadership.is_none_or(|leadership| leadership.has_switched) {
-            return Ok(command.clone());
-        }
-        match self.without_shapes(command) {
-            None => Ok(command.clone()),
+        self.propose_switch_if_due(command.format.max(SHAPES_FORMAT), now);
+        let format = self.leadership.map_or(command.format, |leadership| leadership.format);
+        if format < command.format && format < self.common_format() {
             // The switch is about to follow, so the write waits for it.
-            Some(_) if self.are_all_members_upgraded() => Err(ForwardRejection::Busy),
-            Some(plain) => Ok(plain),
+            return Err(ForwardRejection::Busy);
         }
+        Ok(self.in_format(command, format))
     }
 
     /// Returns a command as a follower may forward it to this leader.
-    pub(super) fn in_format_of_leader(&self, command: Bytes, leader: RaftId) -> Bytes {
-        if self.machine.format() == NEWEST_FORMAT || self.upgraded.contains(&leader) {
-            return command;
-        }
-        self.without_shapes(&command).unwrap_or(command)
+    pub(super) fn in_format_of_leader(&self, command: &EncodedCommand, leader: RaftId) -> Bytes {
+        self.in_format(command, self.machine.format().max(self.known_format(&leader)))
     }
 
-    /// Returns a command without the shapes of its values, or None if there is nothing to remove.
-    fn without_shapes(&self, command: &Bytes) -> Option<Bytes> {
-        // A driver that reports no formats has no older members, and saves the decoding.
-        if !self.upgraded.contains(&self.id) {
-            return None;
+    fn in_format(&self, command: &EncodedCommand, format: u8) -> Bytes {
+        // A driver that reports no formats has no older members.
+        if command.format <= format || !self.known_formats.contains_key(&self.id) {
+            return command.bytes.clone();
         }
-        let mut command = decode_command(command.clone()).ok()?;
-        command.action.remove_shapes().then(|| encode_command(&command))
+        let mut command = command.decode();
+        command.action.reduce_to_format(format);
+        encode_command(&command)
     }
 }

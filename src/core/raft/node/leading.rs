@@ -17,7 +17,7 @@ use raft::eraftpb::{Entry, EntryType};
 use super::Node;
 use super::apply::encode_origin;
 use super::writes::ProposedEntry;
-use crate::core::kv::{Action, Command, LogEntry, encode_command};
+use crate::core::kv::{Action, Command, LogEntry, SHAPES_FORMAT, encode_command};
 use crate::core::raft::log_time::LeaderClock;
 use crate::core::raft::message::ForwardRejection;
 use crate::core::raft::request::{Failure, FailureReason, RequestId, RequestOrigin, Success};
@@ -53,8 +53,8 @@ pub(super) struct Leadership {
     /// Monotonic time in milliseconds at which the leader last tried to hand over leadership
     /// because its wall clock was wrong.
     last_transfer_ms: Option<u64>,
-    /// True if the leader's log is in the newest format version from here on.
-    pub has_switched: bool,
+    /// Format version of the leader's log from here on.
+    pub format: u8,
 }
 
 impl Leadership {
@@ -95,7 +95,7 @@ impl Node {
             last_proposal_ms: now.monotonic_ms,
             is_time_update_pending: false,
             last_transfer_ms: None,
-            has_switched: self.has_switch_in_log(),
+            format: self.format_of_log(),
         });
     }
 
@@ -144,6 +144,7 @@ impl Node {
 
     pub(super) fn stop_leading(&mut self) {
         self.leadership = None;
+        self.quota.forget_proposals(u64::MAX);
         self.stop_snapshot_transfers();
     }
 
@@ -157,7 +158,7 @@ impl Node {
     pub(super) fn tick_leader(&mut self, now: Now) {
         self.notice_sleep(now);
         _ = self.record_lag(now);
-        self.propose_switch_if_due(now);
+        self.propose_switch_if_due(SHAPES_FORMAT, now);
         self.propose_time_update_if_due(now);
         self.transfer_leadership_if_clock_is_wrong(now);
         self.leave_joint_consensus();
@@ -221,6 +222,21 @@ impl Node {
         let Some(leadership) = self.leadership else { return false };
         let has_applied_earlier_terms = self.applied_index >= leadership.first_index_of_term;
         !has_applied_earlier_terms || self.has_overdue_keys(leadership)
+    }
+
+    /// Returns the monotonic time in milliseconds before which a read needs no request, or 0.
+    ///
+    /// A sole member acknowledges every write itself, so its state machine always has them all. The
+    /// time ends soon, because a node that has slept must first expire keys.
+    #[cfg(feature = "node")]
+    pub(crate) fn direct_reads_until_ms(&self, now: Now) -> u64 {
+        let is_alone = self.members.len() == 1 && self.is_leader() && !self.has_stopped();
+        let Some(leadership) = self.leadership.filter(|_| is_alone && !self.must_delay_reads())
+        else {
+            return 0;
+        };
+        let awake_until = leadership.awake_at.after(self.options.election_ms());
+        now.monotonic_ms + awake_until.0.saturating_sub(leadership.timestamp(now).0)
     }
 
     /// On the leader, starts to remove the keys that expired before its election or during its sleep.

@@ -30,7 +30,7 @@ mod snapshots;
 mod status;
 mod writes;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
 use raft::RawNode;
@@ -40,12 +40,13 @@ use super::identity::Identity;
 use super::log::Log;
 use super::message::{Body, Envelope};
 use super::options::Options;
+use super::quota::Quota;
 use super::request::{
     AppliedCommand, Failure, FailureReason, Request, RequestId, Response, Success,
 };
 use super::state::SnapshotState;
 use super::{ClusterId, Member, Now, RaftId};
-use crate::core::kv::{StateMachine, encode_command};
+use crate::core::kv::{StateMachine, decode_command, encode_command};
 use crate::core::storage::Recovered;
 use crate::core::types::limits::{RAFT_REQUESTS_MAX, reaches};
 
@@ -99,8 +100,9 @@ pub struct Node {
     members_changed_at: u64,
     /// True if this node has learned that it was removed from the cluster.
     is_removed: bool,
-    /// Nodes that know the newest format version, as the driver has last reported.
-    upgraded: BTreeSet<RaftId>,
+    /// Newest format version of each node, as the driver has last reported.
+    known_formats: BTreeMap<RaftId, u8>,
+    pub(crate) quota: Quota,
 
     writes: Writes,
     reads: Reads,
@@ -170,7 +172,7 @@ impl Node {
         seed: u64,
         now: Now,
     ) -> Result<Self, StartError> {
-        Self::start(identity, options, recovered, seed, now, true)
+        Self::start(identity, options, recovered, seed, now, true, Quota::default())
     }
 
     /// Creates a node that reports each applied command as a [`StateChange`], or only counts them.
@@ -183,6 +185,7 @@ impl Node {
         seed: u64,
         now: Now,
         reports_commands: bool,
+        quota: Quota,
     ) -> Result<Self, StartError> {
         let Some(cluster) = identity.cluster else {
             return Err(StartError::new("the data directory belongs to no cluster"));
@@ -221,7 +224,8 @@ impl Node {
             members: snapshot.members,
             members_changed_at: snapshot.members_changed_at,
             is_removed: false,
-            upgraded: BTreeSet::new(),
+            known_formats: BTreeMap::new(),
+            quota,
             writes: Writes::default(),
             reads: Reads::default(),
             membership_change_request: None,
@@ -290,7 +294,10 @@ impl Node {
             Body::Raft(message) => self.process_raft_message(from, sender_clock, *message, now),
             // A follower forwards a client's request. The origin names that follower and request.
             Body::Forward { origin, command } => {
-                self.propose_forwarded(origin, &Proposal::Command(command), now);
+                // Drop an undecodable command, because it would stop every member that applies it.
+                if let Ok(decoded) = decode_command(command.clone()) {
+                    self.propose_forwarded(origin, &Proposal::of_command(&decoded, command), now);
+                }
             }
             Body::ForwardChange { origin, changes } => {
                 self.propose_forwarded(origin, &Proposal::MembershipChange(changes), now);
@@ -334,7 +341,7 @@ impl Node {
             }
             match request {
                 Request::Write(command) => {
-                    let proposal = Proposal::Command(encode_command(&command));
+                    let proposal = Proposal::of_command(&command, encode_command(&command));
                     self.start_write(id, proposal, deadline_ms, now);
                 }
                 Request::Read => self.start_read(id, deadline_ms),

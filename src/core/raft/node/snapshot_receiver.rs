@@ -89,6 +89,12 @@ impl Node {
         // Ignore chunks that are out of order or exceed the snapshot.
         let is_in_order = offset == partial.bytes.len() as u64;
         if is_in_order && offset + chunk.len() as u64 <= id.snapshot_size() {
+            // A vector that doubles could take twice the memory of the snapshot.
+            let missing =
+                usize::try_from(id.snapshot_size().saturating_sub(offset)).unwrap_or(usize::MAX);
+            if partial.bytes.spare_capacity_mut().len() < chunk.len() {
+                partial.bytes.reserve_exact(missing.min(partial.bytes.len()).max(chunk.len()));
+            }
             partial.bytes.extend_from_slice(chunk);
         }
         let received_bytes = partial.bytes.len() as u64;

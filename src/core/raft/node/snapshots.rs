@@ -9,6 +9,7 @@ use raft::eraftpb::ConfState;
 
 use super::Node;
 use crate::core::raft::Now;
+use crate::core::raft::quota::Usage;
 use crate::core::raft::state::SnapshotState;
 use crate::core::storage::SnapshotMeta;
 use crate::core::types::limits::{RAFT_LOG_BYTES_MAX, crossed, exceeds};
@@ -146,6 +147,8 @@ impl Node {
 
         self.snapshots.set_newest(meta.index, snapshot_size);
         self.compact_log(meta.index);
+        // The driver reports what its compaction has left.
+        self.quota.disk.iter_mut().for_each(|disk| disk.full_segments = 0);
 
         // Replace the snapshot that we cache for lagging followers.
         match data_to_cache {
@@ -165,7 +168,8 @@ impl Node {
     fn compact_log(&mut self, snapshot_index: u64) {
         // Retain a tail of the covered entries, for followers that lag only slightly.
         let max_tail_entries = self.options.snapshot_threshold / 2;
-        let max_tail_bytes = self.options.log_bytes_max / 4;
+        let max_tail_bytes =
+            self.quota.log_bytes_max().min(self.options.log_bytes_max as u64) as usize / 4;
         let log = self.raw_node.mut_store();
         let first_retained =
             log.first_index_to_retain(snapshot_index, max_tail_entries, max_tail_bytes);
@@ -247,7 +251,21 @@ impl Node {
         let max_log_bytes = self.with_jitter(self.options.log_bytes_max as u64);
         let is_log_too_large =
             crossed!(RAFT_LOG_BYTES_MAX, new_entry_count > 0 && log_bytes > max_log_bytes);
-        is_worth_its_cost || is_log_too_large
+        let needs_room =
+            log_bytes > self.quota.log_bytes_max() || self.quota.needs_snapshot(self.usage());
+        let is_due = is_worth_its_cost || is_log_too_large;
+        (is_due || needs_room && new_entry_count > 0)
+            && self.quota.has_room_for_snapshot(self.usage())
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        Usage {
+            data: self.machine.data_bytes(),
+            next_snapshot: self.machine.snapshot_bytes(),
+            saved_snapshot: self.snapshots.newest_size,
+            is_saving: self.snapshots.save_in_progress.is_some(),
+            has_peers: self.members.len() > 1,
+        }
     }
 
     /// Lowers a snapshot threshold (a log size in bytes) by up to a quarter.

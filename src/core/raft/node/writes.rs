@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Node;
-use crate::core::kv::decode_command;
+use crate::core::kv::{Command, decode_command};
 use crate::core::raft::Now;
 use crate::core::raft::message::{Body, ForwardRejection};
 use crate::core::raft::request::{Failure, FailureReason, MemberChange, RequestId, RequestOrigin};
@@ -64,9 +64,32 @@ pub(super) struct ProposedEntry {
 #[derive(Clone, Debug)]
 pub(super) enum Proposal {
     /// Encoded command for the state machine.
-    Command(Bytes),
+    Command(EncodedCommand),
     /// Changes of the membership that take effect together.
     MembershipChange(Vec<MemberChange>),
+}
+
+/// Encoded command, with the facts that the node needs for each write.
+#[derive(Clone, Debug)]
+pub(super) struct EncodedCommand {
+    pub bytes: Bytes,
+    /// Oldest format version that can express the command.
+    pub format: u8,
+    /// Most bytes by which the command lets the data grow.
+    put_bytes: u64,
+}
+
+impl Proposal {
+    pub fn of_command(command: &Command, bytes: Bytes) -> Self {
+        let (format, put_bytes) = (command.action.format(), command.action.put_bytes());
+        Self::Command(EncodedCommand { bytes, format, put_bytes })
+    }
+}
+
+impl EncodedCommand {
+    pub fn decode(&self) -> Command {
+        decode_command(self.bytes.clone()).expect("this node has encoded or decoded the command")
+    }
 }
 
 impl Writes {
@@ -208,7 +231,7 @@ impl Node {
     /// Proposes a write if this node is the leader, or forwards the write to the leader.
     fn send_write(&mut self, id: RequestId, now: Now) {
         let Some(write) = self.writes.waiting.get(&id) else { return };
-        let proposal = write.proposal.clone();
+        let (proposal, was_sent) = (write.proposal.clone(), write.was_sent);
 
         // The origin goes into the log entry, so that we recognize our request when we apply it.
         let origin = self.origin_of_own_request(id);
@@ -229,7 +252,14 @@ impl Node {
         let Some(leader) = self.leader_id() else { return };
         let body = match proposal {
             Proposal::Command(command) => {
-                Body::Forward { origin, command: self.in_format_of_leader(command, leader) }
+                // Once a write is sent, a rejection no longer proves that it has no effect.
+                if !was_sent
+                    && !self.quota.is_outgrown(self.usage())
+                    && let Err(full) = self.check_quota(&command)
+                {
+                    return self.process_rejection(id, full, now);
+                }
+                Body::Forward { origin, command: self.in_format_of_leader(&command, leader) }
             }
             Proposal::MembershipChange(changes) => Body::ForwardChange { origin, changes },
         };
@@ -303,13 +333,24 @@ impl Node {
     ) -> Result<ProposedEntry, ForwardRejection> {
         match proposal {
             Proposal::Command(command) => {
-                let command = self.in_format_of_log(command, now)?;
-                self.propose(Some(origin), &command, now)
+                if self.is_leader() {
+                    self.check_quota(command)?;
+                }
+                let bytes = self.in_format_of_log(command, now)?;
+                let entry = self.propose(Some(origin), &bytes, now)?;
+                self.quota.record_proposal(entry.index, command.put_bytes);
+                Ok(entry)
             }
             Proposal::MembershipChange(changes) => {
                 self.propose_membership_change(origin, changes, now)
             }
         }
+    }
+
+    fn check_quota(&mut self, command: &EncodedCommand) -> Result<(), ForwardRejection> {
+        self.quota.forget_proposals(self.applied_index);
+        self.quota
+            .admit(self.usage(), command.put_bytes, || self.machine.grows_by(&command.decode()))
     }
 
     /// Proposes a request that another member has forwarded to this node.
@@ -319,13 +360,6 @@ impl Node {
         proposal: &Proposal,
         now: Now,
     ) {
-        // Drop an undecodable command, because it would stop every member that applies it.
-        if let Proposal::Command(command) = proposal
-            && decode_command(command.clone()).is_err()
-        {
-            return;
-        }
-
         // Reply only on rejection. On success, the forwarding node sees the entry in its own log.
         if let Err(rejection) = self.append_proposal(origin, proposal, now) {
             self.transmit(origin.node, Body::rejection(origin, rejection), now);

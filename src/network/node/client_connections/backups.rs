@@ -39,7 +39,7 @@ impl RunningRequest {
     }
 
     pub(super) async fn stream_machine(&self) -> LastResponse {
-        let mut machine = self.linearizable_state().await?.machine;
+        let mut machine = self.linearizable_state().await?.machine.for_backup();
         if self.responses.is_client_older && machine.format() != FIRST_FORMAT {
             machine = spawn_blocking(move || machine.in_first_format()).await.map_err(stopped)?;
         }

@@ -262,7 +262,9 @@ impl<'a, 'node> ClientConnection<'a, 'node> {
             self.quick_count += 1;
             let ticket = Ticket { id, serial: self.quick_count };
             let deadline_ms = self.node.deadline_ms(time_left(deadline));
-            room.send(self.quick.start(ticket, request, deadline_ms, permits));
+            if let Some(input) = self.quick.start(ticket, request, deadline_ms, permits) {
+                room.send(input);
+            }
         } else {
             self.spawn_request(id, request, deadline, permits);
         }

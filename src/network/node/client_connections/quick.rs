@@ -64,14 +64,14 @@ impl<'a> QuickRequests<'a> {
         self.waiting().remove(&id);
     }
 
-    /// Registers a quick request, and returns it as an input of the driver.
+    /// Registers a quick request, and returns it as an input if it needs the driver.
     pub fn start(
         &self,
         ticket: Ticket,
         request: ClientRequest,
         deadline_ms: u64,
         permits: RequestPermits,
-    ) -> Input {
+    ) -> Option<Input> {
         let (request, kind) = match request {
             ClientRequest::Write(command) => {
                 let snapshots_before = self.node.installed_snapshots();
@@ -83,8 +83,12 @@ impl<'a> QuickRequests<'a> {
         };
         let timer = self.node.metrics.start_request(&request);
         self.waiting().insert(ticket.id, Waiting { ticket, kind, timer, permits });
-        let response_sender = ResponseSender::to_connection(ticket, self.results.clone());
-        Input::Request(PendingRequest { request, deadline_ms, response_sender })
+        let mut response_sender = ResponseSender::to_connection(ticket, self.results.clone());
+        if let Some(success) = self.node.confirm_directly(&request) {
+            response_sender.send(Ok(success));
+            return None;
+        }
+        Some(Input::Request(PendingRequest { request, deadline_ms, response_sender }))
     }
 
     /// Turns the results of the Raft node into responses, until the connection ends.

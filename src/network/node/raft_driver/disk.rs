@@ -10,19 +10,25 @@
 //! 2. The task ends only after all writes to the directory have ended.
 
 use std::collections::VecDeque;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep};
 
+use super::Driver;
 use crate::core::raft::disk::DiskWork;
 use crate::core::raft::{DiskWrite, SavedSnapshot};
-use crate::core::storage::{Disk, SharedDisk, Storage, StorageError};
+use crate::core::storage::{Disk, DiskSpace, SharedDisk, Storage, StorageError};
 use crate::network::node::async_storage::AsyncStorage;
+use crate::network::node::handle::DirectReads;
 use crate::network::node::health::DiskTimer;
 use crate::network::node::metrics::Metrics;
-use crate::network::node::options::NodeObserver;
+
+/// Time between two measurements of the room on the disk.
+const ROOM_PERIOD: Duration = Duration::from_millis(500);
 
 /// Notification that the disk-writing task sends to the task that runs Raft.
 #[derive(Debug)]
@@ -30,6 +36,7 @@ pub(super) enum DiskEvent {
     /// All disk writes up to this [`DiskWrite::number`] are durable.
     Persisted(u64),
     SnapshotSaved(SavedSnapshot),
+    Space(Option<DiskSpace>),
     /// A disk operation has failed with this error message. No further writes will be made.
     Failed(String),
 }
@@ -46,19 +53,17 @@ pub(super) struct DiskTask {
 }
 
 impl DiskTask {
-    pub fn spawn<D: SharedDisk + Send + 'static>(
-        storage: Storage<D>,
-        timer: DiskTimer,
-        metrics: Arc<Metrics>,
-        observer: Option<Arc<dyn NodeObserver>>,
-    ) -> Self {
+    pub fn spawn<D: SharedDisk + Send + 'static>(storage: Storage<D>, driver: &Driver) -> Self {
         let (work_sender, work_queue) = mpsc::unbounded_channel();
         let (event_sender, events) = mpsc::unbounded_channel();
         let worker = Worker {
-            storage: AsyncStorage::new(storage, observer),
-            timer,
+            next_measurement: storage.space().map(|_| Box::pin(sleep(ROOM_PERIOD))),
+            reported_space: storage.space(),
+            storage: AsyncStorage::new(storage, driver.options.observer().cloned()),
+            direct_reads: Arc::clone(&driver.direct_reads),
+            timer: driver.disk_timer.clone(),
             events: event_sender,
-            metrics,
+            metrics: Arc::clone(&driver.metrics),
             background: BackgroundJobs::new(),
         };
         Self { work_sender, events, task: tokio::spawn(worker.run(work_queue)) }
@@ -72,6 +77,10 @@ struct Worker<D> {
     events: mpsc::UnboundedSender<DiskEvent>,
     metrics: Arc<Metrics>,
     background: BackgroundJobs,
+    direct_reads: Arc<DirectReads>,
+    /// None if the node has no quota for its disk.
+    next_measurement: Option<Pin<Box<Sleep>>>,
+    reported_space: Option<DiskSpace>,
 }
 
 /// Slow disk jobs, such as saving a snapshot, that run in parallel with writes to the Raft log.
@@ -95,6 +104,8 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
         if let Err(why) = self.process_queue(&mut queue).await {
             self.report(DiskEvent::Failed(why));
         }
+        // The folder is about to be free, and another process may then acknowledge writes.
+        self.direct_reads.end();
         self.background.wait_for_all().await;
     }
 
@@ -127,6 +138,9 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
             if let Some(work) = DiskWork::pop_merged(&mut backlog) {
                 self.execute(work).await?;
             }
+            if self.next_measurement.as_ref().is_some_and(|it| it.deadline() <= Instant::now()) {
+                self.measure_room().await?;
+            }
         }
     }
 
@@ -141,7 +155,27 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
                 biased;
                 Some(result) = self.background.results.recv() => self.handle_job_result(result)?,
                 work = channel.recv() => return Ok(work),
+                Some(()) = async { self.next_measurement.as_mut()?.await; Some(()) } => self.measure_room().await?,
             }
+        }
+    }
+
+    async fn measure_room(&mut self) -> Result<(), String> {
+        self.storage
+            .run(|storage| {
+                storage.measure_room();
+                Ok(())
+            })
+            .await?;
+        self.next_measurement = Some(Box::pin(sleep(ROOM_PERIOD)));
+        self.report_space();
+        Ok(())
+    }
+
+    fn report_space(&mut self) {
+        let space = self.storage.get().space();
+        if std::mem::replace(&mut self.reported_space, space) != space {
+            self.report(DiskEvent::Space(space));
         }
     }
 
@@ -153,6 +187,7 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
                     .storage
                     .run(move |storage| write_durably(storage, &write, &metrics))
                     .await?;
+                self.report_space();
                 self.report(DiskEvent::Persisted(sequence_number));
                 self.create_next_log_file_if_due();
             }
@@ -164,6 +199,8 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
             }
             DiskWork::Compact(index) => {
                 self.storage.run(move |storage| storage.compact(index)).await?;
+                self.reported_space = None;
+                self.report_space();
             }
             DiskWork::SaveIdentity(identity) => {
                 self.storage.run(move |storage| storage.save_identity(&identity)).await?;

@@ -37,7 +37,7 @@ use super::driver_inbox::{Input, PendingRequest, ResponseSender};
 use super::events::{DISK, NET, NODE, RaftEvents, SNAPSHOT};
 use super::format::FormatPhase;
 use super::frames::Frame;
-use super::handle::PublishedState;
+use super::handle::{DirectReads, PublishedState};
 use super::health::{DiskTimer, HealthMonitor};
 use super::links::Links;
 use super::membership::MembershipController;
@@ -46,6 +46,7 @@ use super::metrics::Metrics;
 use super::options::NodeOptions;
 use super::replica_driver::ClusterMembers;
 use super::unanswered::DeadConnectionDetector;
+use crate::adapters::system;
 use crate::core::kv::NEWEST_FORMAT;
 use crate::core::raft::disk::DiskWork;
 use crate::core::raft::sole_member::Service;
@@ -79,6 +80,9 @@ pub(super) struct Driver {
     pub disk_timer: DiskTimer,
     /// Newest format version of each node that has connected during the bootstrap.
     pub known_formats: BTreeMap<RaftId, u8>,
+    /// Configured quota, as [`super::ClusterNode::open_with_quota`] takes it.
+    pub quota: Option<u64>,
+    pub direct_reads: Arc<DirectReads>,
     pub random: RandomNumbers,
     /// Nodes that gossip has discovered. None until gossip has started.
     pub gossip: watch::Receiver<Option<GossipView>>,
@@ -104,6 +108,10 @@ struct RunningMember {
     lookout: Lookout,
     /// Number of snapshots from the leader that have replaced the state machine.
     installed_snapshots: u64,
+    /// True if the node has warned that its data comes close to the quota.
+    is_nearly_full: bool,
+    /// True if the node has given up its lead since then. All members may be full, so it does that once.
+    has_yielded: bool,
 }
 
 /// Event that wakes the main loop of a member.
@@ -186,6 +194,7 @@ impl Driver {
         member.publish_format();
         member.publish_state();
         member.publish_members();
+        member.report_quota();
 
         // Execute the client requests that arrived before this node had a cluster.
         let mut inputs: Vec<Input> = pending_requests.into_iter().map(Input::Request).collect();
@@ -199,21 +208,27 @@ impl RunningMember {
     /// Creates the Raft node from the recovered state, and starts the disk task.
     async fn new<D: SharedDisk + Send + 'static>(
         driver: Driver,
-        storage: Storage<D>,
+        mut storage: Storage<D>,
         recovered: Recovered,
         join_address: Option<String>,
     ) -> Result<Self, String> {
         // A large snapshot takes seconds to decode, and other tasks may need this thread.
-        let Driver { options, identity, random, metrics, .. } = &driver;
+        let Driver { options, identity, random, .. } = &driver;
         let (own, raft, seed, now) =
             (identity.clone(), options.raft.clone(), random.seed, driver.now());
         let is_observed = options.observer().is_some();
+        let configured = driver.quota;
         let created = spawn_blocking(move || {
-            raft::Node::start(&own, raft, recovered, seed, now, is_observed)
-        })
-        .await;
-        let mut node =
-            created.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+            let mut quota = raft::Quota::default();
+            if configured != Some(u64::MAX) {
+                storage.measure_room();
+                (quota.configured_bytes, quota.disk) = (configured, storage.space());
+                quota.memory_bytes = system::memory_bytes();
+            }
+            (raft::Node::start(&own, raft, recovered, seed, now, is_observed, quota), storage)
+        });
+        let (node, storage) = created.await.map_err(|error| error.to_string())?;
+        let mut node = node.map_err(|error| error.to_string())?;
         node.handle_known_format(identity.id, NEWEST_FORMAT);
         for (id, format) in &driver.known_formats {
             node.handle_known_format(*id, *format);
@@ -225,9 +240,7 @@ impl RunningMember {
         let connection_timeout_ticks = connection_timeout_ms.div_ceil(options.raft.tick_ms);
 
         // Disk writes are slow, so a separate task takes over the storage.
-        let observer = options.observer().cloned();
-        let disk =
-            DiskTask::spawn(storage, driver.disk_timer.clone(), Arc::clone(metrics), observer);
+        let disk = DiskTask::spawn(storage, &driver);
         Ok(Self {
             disk,
             membership: MembershipController::new(options, driver.own_member(), join_address),
@@ -240,6 +253,8 @@ impl RunningMember {
             commit_notices: CommitNotices::default(),
             lookout: Lookout::default(),
             installed_snapshots: 0,
+            is_nearly_full: false,
+            has_yielded: false,
             node,
             driver,
         })
@@ -342,13 +357,18 @@ impl RunningMember {
         self.publish_members();
         self.manage_membership(now);
         self.check_health(now);
+        self.report_quota();
         self.tick_lookout();
     }
 
     fn check_health(&mut self, now: Now) {
         let has_other_members = self.node.members().len() > 1;
         let has_disk_stalled = self.driver.monitor.tick(&self.driver.options, has_other_members);
-        if has_disk_stalled {
+        let yields = !self.has_yielded
+            && self.node.quota.is_outgrown(self.node.usage())
+            && self.node.role() == raft::Role::Leader;
+        self.has_yielded = yields || self.has_yielded && self.is_nearly_full;
+        if has_disk_stalled || yields {
             self.start_handover(None);
         }
         if self.probe.is_none() && self.driver.monitor.needs_probe() {
@@ -399,6 +419,7 @@ impl RunningMember {
                     self.send_to_disk(DiskWork::Compact(compact_index));
                 }
             }
+            DiskEvent::Space(space) => self.node.quota.disk = space,
             DiskEvent::Failed(why) => {
                 error!(target: DISK, node = name, why, "the disk has failed");
                 self.node.handle_storage_error(&why);

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tracing::info;
 
 use super::RunningMember;
 use crate::core::crdt::{MemberId, MemberList};
 use crate::core::raft::disk::DiskWork;
+use crate::core::raft::sole_member::Service;
 use crate::core::raft::{Envelope, RaftId, StateChange, Success};
 use crate::network::node::events::{NODE, SNAPSHOT};
 use crate::network::node::format::FormatPhase;
@@ -18,6 +20,11 @@ use crate::network::node::replica_driver::ClusterMembers;
 impl RunningMember {
     /// Does the work that the Raft node has queued: disk writes, messages, snapshots and responses.
     pub(super) fn process_output(&mut self) {
+        let serves = self.lookout.sole_member.service() == Service::Serves;
+        let until_ms = if serves { self.node.direct_reads_until_ms(self.driver.now()) } else { 0 };
+        // A new member may acknowledge writes as soon as it gets a message.
+        self.driver.direct_reads.until_ms.fetch_min(until_ms, Ordering::SeqCst);
+
         // The messages go first, because they have the longer way to a disk. This is safe:
         // if a message depends on a write, the node hands it out only after that write is durable.
         while let Some(envelope) = self.node.poll_transmit() {
@@ -47,6 +54,7 @@ impl RunningMember {
         }
         self.publish_format();
         self.publish_changes();
+        self.driver.direct_reads.until_ms.store(until_ms, Ordering::SeqCst);
         self.send_responses();
     }
 
@@ -58,8 +66,8 @@ impl RunningMember {
             return;
         }
         self.driver.format_phase.send_replace(phase);
-        if phase == FormatPhase::Switched {
-            let (node, format) = (&self.driver.options.name, phase.format());
+        if let FormatPhase::Switched(format) = phase {
+            let node = &self.driver.options.name;
             info!(target: NODE, node, format, "the cluster has switched to a new format version");
             let identity = self.driver.identity.encode_for_format(format);
             self.send_to_disk(DiskWork::SaveIdentity(identity));

@@ -1,12 +1,31 @@
 //! Status and metrics of a running member.
 
+use std::sync::atomic::Ordering;
+
+use tracing::warn;
+
 use super::RunningMember;
 use crate::core::raft::Now;
 use crate::core::raft::sole_member::Service;
 use crate::network::node::driver_inbox::DetailedStatus;
+use crate::network::node::events::NODE;
 use crate::network::protocol::{MET_ANOTHER_CLUSTER, MemberStatus, NodeStatus, Phase};
 
 impl RunningMember {
+    /// Updates the metrics of the quota, and warns once when the data passes nine tenths of it.
+    pub(super) fn report_quota(&mut self) {
+        let (usage, metrics) = (self.node.usage(), &self.driver.metrics);
+        let quota = self.node.quota.limit(usage.has_peers).map_or(u64::MAX, |(bytes, _)| bytes);
+        metrics.data_bytes.store(usage.data, Ordering::Relaxed);
+        metrics.quota_bytes.store(quota, Ordering::Relaxed);
+        let was_nearly_full = self.is_nearly_full;
+        self.is_nearly_full = usage.data > quota / 10 * if was_nearly_full { 8 } else { 9 };
+        if self.is_nearly_full && !was_nearly_full {
+            let (node, bytes) = (&self.driver.options.name, usage.data);
+            warn!(target: NODE, node, bytes, quota, "the data is close to the quota");
+        }
+    }
+
     pub(super) fn detailed_status(&self, now: Now) -> DetailedStatus {
         let status = NodeStatus {
             name: self.driver.options.name.clone(),

@@ -101,7 +101,7 @@ impl CrdtHandle {
     async fn has_switched_within(&self, time_limit: Duration) -> bool {
         let mut phase = self.format_phase.clone();
         _ = timeout(time_limit, phase.wait_for(|phase| *phase != FormatPhase::Expected)).await;
-        *self.format_phase.borrow() == FormatPhase::Switched
+        matches!(*self.format_phase.borrow(), FormatPhase::Switched(_))
     }
 
     /// Deletes a key. The deletion is replicated even if this node's replica does not have the key.

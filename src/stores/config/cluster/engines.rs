@@ -10,7 +10,7 @@ use crate::stores::config::fields::{FieldValue, Fields};
 use crate::stores::config::nodes::YamlMapping;
 
 /// Reads the `cluster.raft` section. Leaves `data_dir` empty if it is not configured.
-pub(super) fn read_raft(fields: &mut Fields<'_>) -> RaftOptions {
+pub(super) fn read_raft(fields: &mut Fields<'_>, quota: &mut Option<u64>) -> RaftOptions {
     let founders = |value: &FieldValue<'_>| value.count_up_to(RAFT_FOUNDERS_MAX, "nodes");
     let members = |value: &FieldValue<'_>| value.count_up_to(RAFT_MEMBERS_MAX, "nodes");
     let duration = |value: &FieldValue<'_>| value.positive_duration();
@@ -28,6 +28,7 @@ pub(super) fn read_raft(fields: &mut Fields<'_>) -> RaftOptions {
     fields.read_into("failure_timeout", &mut options.failure_timeout, duration);
     fields.read_into("snapshot_threshold", &mut options.snapshot_threshold, at_least_one);
     fields.read_into("clock_bound", &mut options.clock_bound, duration);
+    fields.read_into("quota", quota, quota_bytes);
     options
 }
 
@@ -129,6 +130,36 @@ const fn role_name(role: RaftRole) -> &'static str {
     match role {
         RaftRole::Server => "server",
         RaftRole::Client => "client",
+    }
+}
+
+/// Reads a size such as `1.5GB`. `auto` is None, and `off` the greatest number.
+fn quota_bytes(value: &FieldValue<'_>) -> Result<Option<u64>> {
+    const UNITS: [(&str, u64); 9] = [
+        ("b", 1),
+        ("kb", 1_000),
+        ("mb", 1_000_000),
+        ("gb", 1_000_000_000),
+        ("tb", 1_000_000_000_000),
+        ("kib", 1 << 10),
+        ("mib", 1 << 20),
+        ("gib", 1 << 30),
+        ("tib", 1 << 40),
+    ];
+    let text = value.text().unwrap_or_default().trim().to_ascii_lowercase();
+    // Tools that follow YAML 1.1 rewrite `off` as `false`.
+    if text == "off" || matches!(value.boolean(), Ok(false)) {
+        return Ok(Some(u64::MAX));
+    }
+    let bytes = UNITS.into_iter().find_map(|(unit, bytes)| {
+        Some(text.strip_suffix(unit)?.trim_end().parse::<f64>().ok()? * bytes as f64)
+    });
+    match bytes {
+        _ if text == "auto" => Ok(None),
+        Some(bytes) if (1.0..1e18).contains(&bytes) => Ok(Some(bytes as u64)),
+        _ => Err(Error::invalid(
+            "this is no quota; write a size with its unit, such as 500MB or 2GiB, or auto, or off",
+        )),
     }
 }
 

@@ -30,8 +30,10 @@ pub use options::{
     ClusterOptions, CrdtOptions, ListenOptions, MembershipOptions, RaftOptions, RaftRole,
 };
 
-/// Reads the `cluster` section, with `grpc` apart. Returns None if the cluster is disabled or a field is invalid.
-pub(super) fn read(mut fields: Fields<'_>) -> Option<(ClusterOptions, Option<GrpcOptions>)> {
+/// Reads the `cluster` section, with `grpc` and `raft.quota` apart. Returns None if the cluster is disabled or a field is invalid.
+pub(super) fn read(
+    mut fields: Fields<'_>,
+) -> Option<(ClusterOptions, Option<GrpcOptions>, Option<u64>)> {
     let context = fields.context;
     let environment = context.environment.unwrap_or(&Environment::Process);
     let problem_count_before = context.problems.borrow().len();
@@ -40,6 +42,7 @@ pub(super) fn read(mut fields: Fields<'_>) -> Option<(ClusterOptions, Option<Grp
     let failure_domain = fields.optional("failure_domain", node_name);
     let secret_file = fields.optional("secret_file", |value| value.path());
     reject_tls_section(&mut fields);
+    let mut quota = None;
     let mut options = ClusterOptions {
         name: name.clone().unwrap_or_else(|| default_folder::host_name(environment)),
         failure_domain,
@@ -47,7 +50,7 @@ pub(super) fn read(mut fields: Fields<'_>) -> Option<(ClusterOptions, Option<Grp
         membership: fields.nested("membership", network::read_membership),
         client: fields.nested("client", |section| network::read_listener(section, CLIENT_PORT)),
         http: fields.nested("http", |section| network::read_listener(section, HTTP_PORT)),
-        raft: fields.nested("raft", engines::read_raft),
+        raft: fields.nested("raft", |section| engines::read_raft(section, &mut quota)),
         crdt: fields.nested("crdt", engines::read_crdt),
     };
     let grpc = fields.nested("grpc", grpc::read);
@@ -69,7 +72,7 @@ pub(super) fn read(mut fields: Fields<'_>) -> Option<(ClusterOptions, Option<Grp
             }
         }
     }
-    Some((options, grpc))
+    Some((options, grpc, quota))
 }
 
 /// Writes the `cluster` section, with `enabled: true`.

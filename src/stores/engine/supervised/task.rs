@@ -142,6 +142,7 @@ impl Task {
         let error = match RunningNode::start(
             options,
             self.node.config.entries(),
+            self.node.config.quota,
             Some(Sharing { is_host, known }),
         )
         .await

@@ -1,0 +1,144 @@
+//! The *quota*: how much data a node admits, so that it can still delete, restart and save snapshots.
+//!
+//! The driver reports how much memory and disk the node has. Three rules follow from that:
+//! 1. Beyond the quota, the leader rejects a write that adds data, before it proposes it. The state
+//!    machine knows no quota, so members may have different ones, and data above it still opens.
+//! 2. A snapshot is due before the log takes the room that the snapshot needs, and when it would
+//!    free most of the folder.
+//! 3. While that snapshot is being saved, writes wait rather than fill the disk.
+
+use std::collections::VecDeque;
+
+use super::message::ForwardRejection;
+use super::request::FULL;
+use crate::core::storage::DiskSpace;
+use crate::core::types::limits::{HISTORY_BYTES_MAX, limit};
+
+/// Most memory that is set aside for the program, the log and the recent changes, in bytes.
+const MEMORY_RESERVE_BYTES: u64 = 512 << 20;
+/// Size up to which a put may replace an entry on the fullest disk, as a lock's renewal does, in bytes.
+const SMALL_PUT_BYTES: u64 = 4 << 10;
+/// Space that a snapshot must free to be worth its cost, in bytes.
+const WORTH_FREEING_BYTES: u64 = 4 << 20;
+
+/// What limits the data of a node.
+#[derive(Debug, Default)]
+pub(crate) struct Quota {
+    /// Quota of the configuration, in bytes. It replaces that of the memory.
+    pub configured_bytes: Option<u64>,
+    /// Memory that the process may use, in bytes.
+    pub memory_bytes: Option<u64>,
+    pub disk: Option<DiskSpace>,
+    /// Log index and size of each put that the leader has proposed and not applied.
+    proposals: VecDeque<(u64, u64)>,
+    proposed_bytes: u64,
+}
+
+/// What a node has now. Sizes are in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Usage {
+    pub data: u64,
+    pub next_snapshot: u64,
+    pub saved_snapshot: u64,
+    pub is_saving: bool,
+    pub has_peers: bool,
+}
+
+impl Quota {
+    /// Returns the quota in bytes, and how to raise it.
+    pub fn limit(&self, has_peers: bool) -> Option<(u64, &'static str)> {
+        // A start holds the snapshot beside the data. A follower that gets a snapshot also has its
+        // old data. The allocator adds up to a quarter to the data.
+        let of_memory = |bytes: u64| {
+            (bytes - MEMORY_RESERVE_BYTES.min(bytes / 2)) / if has_peers { 14 } else { 9 } * 4
+        };
+        // The disk holds two snapshots with their recent changes, and an eighth is for the log.
+        let history = limit!(HISTORY_BYTES_MAX) as u64 / 8 * 9;
+        let of_disk =
+            |disk: DiskSpace| (disk.room / 16 * 7).saturating_sub(history).max(disk.room / 8);
+        let limits = [
+            self.configured_bytes.zip(Some("raise cluster.raft.quota")),
+            self.memory_bytes
+                .filter(|_| self.configured_bytes.is_none())
+                .map(of_memory)
+                .zip(Some("give the node more memory")),
+            self.disk.map(of_disk).zip(Some(FREE_THE_DISK)),
+        ];
+        limits.into_iter().flatten().min()
+    }
+
+    /// Returns true if the data is well above the quota, as after another program has filled the disk.
+    ///
+    /// The other members may have more room, so such a node leaves the decisions to them.
+    pub fn is_outgrown(&self, usage: Usage) -> bool {
+        self.limit(usage.has_peers).is_some_and(|(quota, _)| usage.data - usage.data / 16 > quota)
+    }
+
+    /// Decides on a command whose puts have this size. `adds_data` compares them with what they replace.
+    pub(super) fn admit(
+        &self,
+        usage: Usage,
+        put_bytes: u64,
+        adds_data: impl FnOnce() -> bool,
+    ) -> Result<(), ForwardRejection> {
+        if let Some((quota, remedy)) = self.limit(usage.has_peers)
+            && usage.data + self.proposed_bytes + put_bytes > quota
+            && adds_data()
+        {
+            return Err(ForwardRejection::Refused(format!(
+                "{FULL}: the node has {} bytes of data, and this write would pass its quota of {quota}; \
+                 delete entries, {remedy}, or move data to a store.sql",
+                usage.data
+            )));
+        }
+        let Some(disk) = self.disk else { return Ok(()) };
+        // Even a put that replaces an entry adds to the recent changes, which a snapshot contains.
+        let unapplied = self.proposed_bytes + put_bytes;
+        if put_bytes > SMALL_PUT_BYTES && usage.next_snapshot + unapplied > disk.room / 16 * 7 {
+            let why = format!("{FULL}: the next snapshot would not fit; {FREE_THE_DISK}");
+            return Err(ForwardRejection::Refused(why));
+        }
+        let is_log_full = disk.log + unapplied > room_for_log(disk, usage) / 4 * 3;
+        if is_log_full && (usage.is_saving || self.proposed_bytes > 0) {
+            return Err(ForwardRejection::Busy);
+        }
+        Ok(())
+    }
+
+    pub(super) fn record_proposal(&mut self, index: u64, put_bytes: u64) {
+        self.proposals.push_back((index, put_bytes));
+        self.proposed_bytes += put_bytes;
+    }
+
+    pub(super) fn forget_proposals(&mut self, up_to_index: u64) {
+        while let Some((_, bytes)) = self.proposals.pop_front_if(|it| it.0 <= up_to_index) {
+            self.proposed_bytes -= bytes;
+        }
+    }
+
+    /// Returns the size of the log that a start can hold in memory, in bytes.
+    pub(super) fn log_bytes_max(&self) -> u64 {
+        self.memory_bytes.map_or(u64::MAX, |bytes| bytes / 16)
+    }
+
+    /// Returns true if a snapshot fits on the disk. A failed one would stop the node.
+    pub(super) fn has_room_for_snapshot(&self, usage: Usage) -> bool {
+        self.disk.is_none_or(|disk| disk.log <= room_for_log(disk, usage))
+    }
+
+    /// Returns true if a snapshot should free space on the disk.
+    pub(super) fn needs_snapshot(&self, usage: Usage) -> bool {
+        let Some(disk) = self.disk else { return false };
+        let removable = usage.saved_snapshot + disk.full_segments;
+        let is_tight = disk.log > room_for_log(disk, usage) / 2;
+        let frees_some =
+            disk.full_segments > 0 || usage.saved_snapshot / 8 * 7 > usage.next_snapshot;
+        is_tight && frees_some || removable > 4 * usage.next_snapshot + WORTH_FREEING_BYTES
+    }
+}
+
+const FREE_THE_DISK: &str = "free space on the disk";
+
+const fn room_for_log(disk: DiskSpace, usage: Usage) -> u64 {
+    disk.room.saturating_sub(usage.saved_snapshot + usage.next_snapshot)
+}

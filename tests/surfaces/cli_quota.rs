@@ -1,0 +1,68 @@
+//! Fills a Raft store up to the real limits of its process.
+
+use std::fs;
+
+use tempfile::TempDir;
+
+use crate::support::program::{PLIMSOLL, command, finish, require};
+
+/// Writes values of 100 kB until one fails, and prints their number and the error.
+const FILL: &str = r#"
+local store = assert(require("store").get("app:deployments"))
+for count = 0, tonumber(...) - 1 do
+  local _, error = store:set("k" .. count, ("x"):rep(100000))
+  if error then print(count, error:details().outcome, error) return end
+end
+print("all")"#;
+/// Each command starts the node again.
+const FILL_TWICE: &str =
+    r#""$0" run "$1" 4000; "$0" delete app:deployments --prefix k --yes >&2; "$0" run "$1" 100"#;
+
+/// Runs a shell script in a new folder, with the program as `$0` and `FILL` as `$1`.
+fn shell(wrapper: &[&str], script: &str) -> Vec<String> {
+    let folder = TempDir::new().unwrap();
+    let fill = folder.path().join("fill.lua");
+    fs::write(&fill, FILL).unwrap();
+    let arguments = [wrapper, &["sh", "-ec", script, PLIMSOLL, fill.to_str().unwrap()]].concat();
+    let ran = finish(&mut command(arguments[0], &folder, &arguments[1..]), b"");
+    assert_eq!(ran.code, 0, "{}{}", ran.stdout, ran.stderr);
+    ran.stdout.lines().map(str::to_owned).collect()
+}
+
+#[track_caller]
+fn assert_full(lines: &[String], counts: std::ops::Range<u32>, remedy: &str) {
+    let (count, error) = lines[0].split_once("\tnone\t").expect(&lines[0]);
+    assert!(counts.contains(&count.parse().unwrap()) && error.contains(remedy), "{lines:?}");
+    assert_eq!(lines[1..], ["all"]);
+}
+
+#[test]
+fn configured_quota_rejects_writes_until_it_is_switched_off() {
+    let script = r#"for quota in '0.5 MB' off; do
+echo "{version: '1.0', namespace: app, entries: [{name: deployments, kind: store.kv.raft, namespace: d}],
+  cluster: {enabled: true, raft: {data_dir: data, quota: $quota}}}" >app.yaml
+"$0" run --config app.yaml "$1" 10
+done"#;
+    assert_full(&shell(&[], script), 4..5, "raise cluster.raft.quota");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn node_with_full_memory_starts_again_and_deletes() {
+    let script = format!("export TOKIO_WORKER_THREADS=2; ulimit -d 300000; {FILL_TWICE}");
+    assert_full(&shell(&[], &script), 600..700, "more memory");
+}
+
+#[test]
+#[ignore = "needs unshare, as root"]
+fn node_with_a_full_disk_starts_again_and_deletes() {
+    require(&["unshare"]);
+    let script = format!("mkdir disk; mount -t tmpfs -o size=90m none disk; cd disk; {FILL_TWICE}");
+    assert_full(&shell(&["unshare", "--mount"], &script), 200..250, "free space on the disk");
+}
+
+#[test]
+fn folder_with_one_key_is_small() {
+    let lines = shell(&[], r#""$0" set app:deployments k v >&2; du -sk .plimsoll | cut -f 1"#);
+    assert!(lines[0].parse::<u32>().unwrap() < 500, "{lines:?}");
+}
