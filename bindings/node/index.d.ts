@@ -56,7 +56,7 @@ export interface Store<T = unknown> {
 export interface Entry<T = unknown> {
   key: string;
   value: T;
-  /** Identifies the write; always `"0"` in an SQL store. */
+  /** Identifies the write; always `"0"` in an SQL store without `version_column_name`. */
   version: string;
   expiresAt: Date | null;
 }

@@ -299,3 +299,36 @@ async fn stores_have_the_settings_of_their_entries() {
     });
     assert_eq!(row.unwrap(), ("key".to_owned(), b"\"text\"".to_vec(), None));
 }
+
+#[tokio::test]
+async fn builtin_sql_store_removes_expired_rows_at_its_first_write() {
+    let folder = tempfile::tempdir().unwrap();
+    for key in ["first", "second"] {
+        let engine = Plimsoll::open(Config::builtin(folder.path())).await.unwrap();
+        engine.store("app:records").await.unwrap().set(key, 1, None).await.unwrap();
+        let file = Connection::open(folder.path().join(".plimsoll/records.db")).unwrap();
+        assert_eq!(file.execute("UPDATE records SET expires_at = 1", ()), Ok(1), "rows with {key}");
+        engine.close().await;
+    }
+}
+
+#[tokio::test]
+async fn sql_store_with_versions_is_empty_until_a_write_creates_its_tables() {
+    use plimsoll::sql::{Identifier, SqliteFile, SqliteOptions};
+
+    let folder = tempfile::tempdir().unwrap();
+    let [table, column] = ["t", "v"].map(|name| Identifier::new(name).unwrap());
+    let options = plimsoll::SqlOptions { create_table: true, ..plimsoll::SqlOptions::new(table) };
+    let config = Config::builder()
+        .sqlite("app:db", SqliteOptions::new(SqliteFile::Path(folder.path().join("data.db"))))
+        .versioned_sql_store("app:s", "app:db", options, column);
+    let engine = Plimsoll::open(config.build().unwrap()).await.unwrap();
+    let store = engine.store("app:s").await.unwrap();
+    let error = store.delete("k", Some(Version::Numbered { epoch: 1, revision: 1 })).await;
+    assert_eq!(error.unwrap_err().kind(), ErrorKind::NotFound);
+    assert!(names(folder.path()).is_empty());
+
+    let entry = store.put("k", 1, PutOptions::default()).await.unwrap();
+    assert_eq!(store.delete("k", Some(entry.version)).await, Ok(true));
+    engine.close().await;
+}

@@ -15,6 +15,7 @@ search!(memory_store_matches_the_specification, 10_000, 100_000);
 
 fn sqlite_store_matches_the_specification(steps: u64) {
     check(Kind::Sqlite, steps, &["Invalid"]);
+    check(Kind::VersionedSqlite, steps, &["AlreadyExists", "Conflict", "NotFound"]);
 }
 search!(sqlite_store_matches_the_specification, 3_000, 20_000);
 
@@ -23,6 +24,7 @@ search!(sqlite_store_matches_the_specification, 3_000, 20_000);
 #[ignore = "needs PostgreSQL"]
 fn postgres_store_matches_the_specification() {
     check(Kind::Postgres, 5_000, &["Invalid"]);
+    check(Kind::VersionedPostgres, 5_000, &["AlreadyExists", "Conflict", "NotFound"]);
 }
 
 fn crdt_store_matches_the_specification(steps: u64) {

@@ -202,6 +202,22 @@ impl Drop for Server {
     }
 }
 
+/// Returns a command for `plimsoll fuzz --start`. Its server trusts the role `test`.
+pub fn start_command(port: u16) -> String {
+    let binaries = binaries().expect("this test needs PostgreSQL");
+    let (prepare, as_user) = unprivileged_user().map_or_else(Default::default, |(_, uid, gid)| {
+        (
+            format!("chown {uid} . ..;"),
+            format!("setpriv --reuid {uid} --regid {gid} --clear-groups"),
+        )
+    });
+    let run = format!("{as_user} {}", binaries.display());
+    format!(
+        "cd {{dir}} || exit; {prepare} [ -e PG_VERSION ] || {run}/initdb -N -E UTF8 --locale=C -U test .; \
+         exec {run}/postgres -D . -h 127.0.0.1 -p {port} -k '' -c shared_buffers=32MB"
+    )
+}
+
 /// Returns the folder with the programs of the newest installed PostgreSQL.
 fn binaries() -> Option<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();

@@ -15,6 +15,7 @@ use crate::support::program::{self, PLIMSOLL, require};
 #[cfg(deliberate_bugs)]
 mod mutants;
 mod promises;
+mod sql;
 mod targets;
 
 const PYTHON_DRIVER: &str = include_str!("../../examples/fuzz_driver.py");

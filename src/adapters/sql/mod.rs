@@ -20,7 +20,7 @@
 //! Invariants:
 //! 1. Every statement treats an expired row as absent. The statement itself compares the deadline
 //!    with the current time, so the time is never read before a wait for a lock or a connection.
-//! 2. A write is one atomic statement. The store acknowledges the write after the commit.
+//! 2. A write is atomic. The store acknowledges the write after the commit.
 //! 3. A row with an invalid key (NULL, not text, not UTF-8, empty, or over a limit) is not an entry.
 //!    Listings skip the row, and only the deletion of expired rows can remove it.
 //! 4. Reading a payload that is not a valid value is an error that names the key and the column. The
@@ -28,8 +28,8 @@
 //!    instead of hiding data, and the caller can continue after the key in `details.key`. If the
 //!    caller may not read the key, the listing skips the row and reveals nothing about it.
 //!
-//! These stores have no versions, conditional writes, transactions or watches, because writes of
-//! other programs would bypass them.
+//! Conditional writes and transactions need `versions`. They are an option, because other programs
+//! that write the table must keep them too. There are no watches.
 
 pub mod identifier;
 #[cfg(feature = "postgres")]
@@ -38,6 +38,7 @@ pub mod range;
 mod row;
 pub mod schema;
 pub mod sqlite;
+mod versions;
 
 use std::fmt;
 use std::sync::Arc;
@@ -45,9 +46,11 @@ use std::time::Duration;
 
 pub use crate::adapters::json::payload;
 use crate::core::policy::Rights;
-use crate::core::types::clock::{Clock, UnixMillis};
-use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read, Ttl};
-use crate::core::types::error::Result;
+use crate::core::types::clock::{Clock, ManualClock, UnixMillis};
+use crate::core::types::entry::{
+    Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, Read, Shapes, Ttl,
+};
+use crate::core::types::error::{Error, Outcome, Result};
 use crate::core::types::value::{Shape, Value};
 
 pub use identifier::Identifier;
@@ -57,6 +60,8 @@ pub use postgres::{
 };
 pub use schema::TableNames;
 pub use sqlite::{SqliteDatabase, SqliteFile, SqliteNamespaces, SqliteOptions, Synchronous};
+use versions::Decision;
+pub(crate) use versions::{Transaction, Versions};
 
 /// Clock that decides which rows have expired.
 #[derive(Clone, Default)]
@@ -74,9 +79,23 @@ impl SqlClock {
     pub fn time_override_ms(&self) -> Option<i64> {
         match self {
             Self::Server => None,
-            Self::Bound(clock) => Some(i64::try_from(clock.now().0).unwrap_or(i64::MAX)),
+            Self::Bound(clock) => Some(to_bigint(clock.now())),
         }
     }
+
+    /// Returns a clock that stands at `time`, or this clock for None.
+    fn at(&self, time: Option<UnixMillis>) -> Self {
+        time.map_or_else(|| self.clone(), |time| Self::Bound(Arc::new(ManualClock::new(time))))
+    }
+}
+
+fn to_bigint(time: UnixMillis) -> i64 {
+    i64::try_from(time.0).unwrap_or(i64::MAX)
+}
+
+/// Converts a time of a database. Negative times count as 0.
+fn from_bigint(ms: i64) -> UnixMillis {
+    UnixMillis(u64::try_from(ms).unwrap_or(0))
 }
 
 impl fmt::Debug for SqlClock {
@@ -133,13 +152,23 @@ impl Database {
     /// `INVALID`, naming the configuration field, if a store can't use the table; `UNAVAILABLE` if the
     /// database can't be reached; `INTERNAL` if the database is damaged.
     pub async fn open_table(&self, options: &TableOptions) -> Result<Table> {
+        self.open_table_with(options, None).await
+    }
+
+    pub(crate) async fn open_table_with(
+        &self,
+        options: &TableOptions,
+        versions: Option<&Versions>,
+    ) -> Result<Table> {
         match self {
             Self::Sqlite(database) => {
                 options.names.check_without_schema()?;
-                database.open_table(options).await.map(Table::Sqlite)
+                database.open_table(options, versions).await.map(Table::Sqlite)
             }
             #[cfg(feature = "postgres")]
-            Self::Postgres(database) => database.open_table(options).await.map(Table::Postgres),
+            Self::Postgres(database) => {
+                database.open_table(options, versions).await.map(Table::Postgres)
+            }
         }
     }
 
@@ -160,13 +189,21 @@ impl Database {
     /// # Errors
     /// The same as for [`Database::open_table`].
     pub async fn find_table(&self, options: &TableOptions) -> Result<Option<Table>> {
+        self.find_table_with(options, None).await
+    }
+
+    pub(crate) async fn find_table_with(
+        &self,
+        options: &TableOptions,
+        versions: Option<&Versions>,
+    ) -> Result<Option<Table>> {
         if let Self::Sqlite(database) = self
             && database.is_file_missing()
         {
             return Ok(None);
         }
         let options = TableOptions { create_table: false, ..options.clone() };
-        match self.open_table(&options).await {
+        match self.open_table_with(&options, versions).await {
             Err(error) if schema::is_missing_table(&error) => Ok(None),
             result => result.map(Some),
         }
@@ -248,10 +285,15 @@ impl Table {
     }
 
     pub(crate) async fn shaped_entry(&self, key: &Key) -> Result<Option<(Entry, Shape)>> {
-        match self {
-            Self::Sqlite(table) => table.entry(key).await,
-            #[cfg(feature = "postgres")]
-            Self::Postgres(table) => table.entry(key).await,
+        loop {
+            let entry = match self {
+                Self::Sqlite(table) => table.entry(key).await?,
+                #[cfg(feature = "postgres")]
+                Self::Postgres(table) => table.entry(key).await?,
+            };
+            if entry.is_some() || self.confirm_absent(key).await? {
+                return Ok(entry);
+            }
         }
     }
 
@@ -260,10 +302,64 @@ impl Table {
     /// # Errors
     /// `INVALID` if the key is too long for its column.
     pub async fn has(&self, key: &Key) -> Result<bool> {
+        loop {
+            let is_present = self.has_at(key, None).await?;
+            if is_present || self.confirm_absent(key).await? {
+                return Ok(is_present);
+            }
+        }
+    }
+
+    /// Returns false if a read that has found no entry must be repeated.
+    ///
+    /// A conditional write can find an entry just before its deadline, and commit after it. The entry
+    /// then never was absent, so only a transaction can tell that a row has expired.
+    async fn confirm_absent(&self, key: &Key) -> Result<bool> {
+        if !self.has_versions() || !self.has_at(key, Some(UnixMillis(0))).await? {
+            return Ok(true);
+        }
+        let check = Operation::Check { key: key.clone(), condition: Condition::Absent };
+        Ok(self.wait_for_writers(&[check]).await?.results.is_ok())
+    }
+
+    /// Runs a transaction for a read, whose errors have no outcome.
+    async fn wait_for_writers(&self, checks: &[Operation]) -> Result<Decision> {
+        self.run(Transaction::new(checks, &Shapes::default())).await.map_err(|error| {
+            let is_retryable = error.retryable() || error.outcome() == Some(Outcome::Unknown);
+            Error::new(error.kind(), error.message()).with_retryable(is_retryable)
+        })
+    }
+
+    /// Executes a transaction. The table must have versions.
+    pub(crate) async fn transact(
+        &self,
+        transaction: Arc<Transaction>,
+    ) -> Result<Vec<OperationResult>> {
+        self.run(transaction).await?.results
+    }
+
+    async fn run(&self, transaction: Arc<Transaction>) -> Result<Decision> {
+        // Deeply nested futures can exceed the compiler's recursion limit.
         match self {
-            Self::Sqlite(table) => table.has(key).await,
+            Self::Sqlite(table) => Box::pin(table.transact(transaction)).await,
             #[cfg(feature = "postgres")]
-            Self::Postgres(table) => table.has(key).await,
+            Self::Postgres(table) => Box::pin(table.transact(transaction)).await,
+        }
+    }
+
+    fn has_versions(&self) -> bool {
+        match self {
+            Self::Sqlite(table) => table.versions.is_some(),
+            #[cfg(feature = "postgres")]
+            Self::Postgres(table) => table.versions.is_some(),
+        }
+    }
+
+    async fn has_at(&self, key: &Key, time: Option<UnixMillis>) -> Result<bool> {
+        match self {
+            Self::Sqlite(table) => table.has(key, time).await,
+            #[cfg(feature = "postgres")]
+            Self::Postgres(table) => table.has(key, time).await,
         }
     }
 
@@ -315,10 +411,13 @@ impl Table {
     }
 
     pub(crate) async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
+        // No write can still renew an entry that has expired at this time; see `confirm_absent`.
+        let time =
+            if self.has_versions() { Some(self.wait_for_writers(&[]).await?.now) } else { None };
         match self {
-            Self::Sqlite(table) => table.list(query, rights).await,
+            Self::Sqlite(table) => table.list(query, rights, time).await,
             #[cfg(feature = "postgres")]
-            Self::Postgres(table) => table.list(query, rights).await,
+            Self::Postgres(table) => table.list(query, rights, time).await,
         }
     }
 

@@ -17,12 +17,13 @@ pub(super) fn to_entry(
     key: Key,
     value: Result<(Value, Shape)>,
     deadline: Result<Option<UnixMillis>>,
+    version: Version,
 ) -> Result<(Entry, Shape)> {
     let (value, shape) =
         value.map_err(|error| with_location(error, &key, names, names.payload.as_str()))?;
     let expires_at =
         deadline.map_err(|error| with_location(error, &key, names, names.expire.as_str()))?;
-    Ok((Entry { key, value, version: Version::Unversioned, expires_at }, shape))
+    Ok((Entry { key, value, version, expires_at }, shape))
 }
 
 /// Adds an entry to a page. Returns its size in the binary encoding, which counts towards the page's size.

@@ -8,7 +8,7 @@
 //! A table may have more columns than the store uses if an `INSERT` can omit them. Updates do not
 //! change these columns.
 
-use super::Identifier;
+use super::{Identifier, Versions};
 use crate::core::types::error::{Error, Result};
 use crate::core::types::value::Value;
 
@@ -140,6 +140,10 @@ impl TableNames {
     /// Returns the SQL that creates the table and the index for deleting expired rows.
     #[must_use]
     pub fn ddl(&self, dialect: Dialect) -> String {
+        self.ddl_with(dialect, None)
+    }
+
+    pub(super) fn ddl_with(&self, dialect: Dialect, versions: Option<&Versions>) -> String {
         let Self { table, key, payload, expire } = self;
         let bytewise = match dialect {
             Dialect::Sqlite => "",
@@ -147,20 +151,32 @@ impl TableNames {
             Dialect::Postgres => " COLLATE \"C\"",
         };
         let index = format!("\"idx_{}_{}\"", table.parts().1, expire.as_str());
+        let version = versions.map(|it| format!(",\n    {} BIGINT", it.column)).unwrap_or_default();
+        let counter = versions.map(|it| format!("\n{}", it.ddl(dialect))).unwrap_or_default();
         format!(
             "CREATE TABLE IF NOT EXISTS {table} (\n    \
                  {key} VARCHAR(255){bytewise} PRIMARY KEY,\n    \
                  {payload} BYTEA NOT NULL,\n    \
-                 {expire} BIGINT\n\
+                 {expire} BIGINT{version}\n\
              );\n\
-             CREATE INDEX IF NOT EXISTS {index} ON {table} ({expire}) WHERE {expire} IS NOT NULL;"
+             CREATE INDEX IF NOT EXISTS {index} ON {table} ({expire}) WHERE {expire} IS NOT NULL;\
+             {counter}"
         )
     }
 
     /// Returns the error for a missing table. It contains the SQL that creates the table.
     #[must_use]
     pub fn missing_table(&self, dialect: Dialect, database: &str) -> Error {
-        let ddl = self.ddl(dialect);
+        self.missing_table_with(dialect, database, None)
+    }
+
+    pub(super) fn missing_table_with(
+        &self,
+        dialect: Dialect,
+        database: &str,
+        versions: Option<&Versions>,
+    ) -> Error {
+        let ddl = self.ddl_with(dialect, versions);
         Error::invalid(format!(
             "table_name: {database} has no table {}; set create_table: true, or create it with\n{ddl}",
             self.table
@@ -204,6 +220,31 @@ impl TableNames {
         self.check_key_index(description)?;
         self.check_other_columns(description)?;
         Ok(KeyLimit(key_chars_max))
+    }
+
+    /// Checks a table like [`TableNames::check_table`], and its column for versions.
+    pub(super) fn check_table_with(
+        &self,
+        description: &TableDescription,
+        versions: Option<&Versions>,
+    ) -> Result<KeyLimit> {
+        let Some(Versions { column: name, .. }) = versions else {
+            return self.check_table(description);
+        };
+        let mut rest = description.clone();
+        rest.columns.retain(|column| !description.is_same_name(name, &column.name));
+        let key_limit = self.check_table(&rest)?;
+        if rest.columns.len() == description.columns.len() {
+            let table = &self.table;
+            let fix = format!("ALTER TABLE {table} ADD COLUMN {name} BIGINT;");
+            let reason = format!("{table} has no column {name}; add it with\n{fix}");
+            return Err(self.config_error(FIELD_VERSION, reason));
+        }
+        let column = self.writable_column(description, FIELD_VERSION, name)?;
+        if !matches!(column.holds, ColumnType::Integer | ColumnType::Untyped) {
+            return Err(self.wrong_type(FIELD_VERSION, column, "revisions: BIGINT"));
+        }
+        Ok(key_limit)
     }
 
     fn check_kind(&self, description: &TableDescription) -> Result<()> {
@@ -294,7 +335,7 @@ impl TableNames {
             .with_detail("table", self.table.as_str())
     }
 
-    fn columns(&self) -> [(&'static str, &Identifier); 3] {
+    pub(super) fn columns(&self) -> [(&'static str, &Identifier); 3] {
         [(FIELD_KEY, &self.key), (FIELD_PAYLOAD, &self.payload), (FIELD_EXPIRE, &self.expire)]
     }
 }
@@ -390,6 +431,7 @@ const FIELD_TABLE: &str = "table_name";
 const FIELD_KEY: &str = "id_column_name";
 const FIELD_PAYLOAD: &str = "payload_column_name";
 const FIELD_EXPIRE: &str = "expire_column_name";
+pub(super) const FIELD_VERSION: &str = "version_column_name";
 
 #[cfg(test)]
 mod tests {

@@ -182,18 +182,7 @@ impl StateMachine {
     fn check_condition(&self, write: &Write, now: UnixMillis) -> Result<(), RejectionReason> {
         // An expired entry counts as absent, even if it has not been removed yet.
         let current_version = || self.live_entry(write.key().as_bytes(), now).map(Packed::version);
-        match write.condition() {
-            Condition::None => Ok(()),
-            Condition::Absent => match current_version() {
-                None => Ok(()),
-                Some(version) => Err(RejectionReason::Exists(version)),
-            },
-            Condition::Version(required) => match current_version() {
-                None => Err(RejectionReason::Absent),
-                Some(version) if version == required => Ok(()),
-                Some(version) => Err(RejectionReason::OtherVersion(version)),
-            },
-        }
+        write.condition().check(current_version)
     }
 
     /// Removes expired entries and returns an event for each of them.
@@ -397,6 +386,27 @@ impl StateMachine {
         }
 
         Self { entries, sessions, history, ..*self }.digest()
+    }
+}
+
+impl Condition {
+    /// Checks the condition against the version of the key's entry, which is None for an absent key.
+    pub(crate) fn check(
+        self,
+        current_version: impl FnOnce() -> Option<Version>,
+    ) -> Result<(), RejectionReason> {
+        match self {
+            Self::None => Ok(()),
+            Self::Absent => match current_version() {
+                None => Ok(()),
+                Some(version) => Err(RejectionReason::Exists(version)),
+            },
+            Self::Version(required) => match current_version() {
+                None => Err(RejectionReason::Absent),
+                Some(version) if version == required => Ok(()),
+                Some(version) => Err(RejectionReason::OtherVersion(version)),
+            },
+        }
     }
 }
 

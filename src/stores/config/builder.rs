@@ -30,7 +30,7 @@ use super::suggest::did_you_mean;
 #[cfg(feature = "postgres")]
 use crate::adapters::sql::PostgresOptions;
 #[cfg(feature = "sql")]
-use crate::adapters::sql::SqliteOptions;
+use crate::adapters::sql::{Identifier, SqliteOptions};
 use crate::core::policy::Policy;
 use crate::core::types::error::Result;
 use crate::stores::store::MemoryOptions;
@@ -97,6 +97,7 @@ enum Kind {
     SqlStore {
         database: String,
         options: SqlOptions,
+        version_column: Option<Identifier>,
     },
     #[cfg(feature = "postgres")]
     Postgres(Box<PostgresOptions>),
@@ -152,7 +153,24 @@ impl ConfigBuilder {
     #[cfg(feature = "sql")]
     #[track_caller]
     pub fn sql_store(self, id: &str, database: &str, options: SqlOptions) -> Self {
-        self.add(id, Kind::SqlStore { database: database.to_owned(), options })
+        self.add(
+            id,
+            Kind::SqlStore { database: database.to_owned(), options, version_column: None },
+        )
+    }
+
+    /// Adds a `store.sql` with a `version_column_name`, for conditional writes, transactions and locks.
+    #[cfg(feature = "sql")]
+    #[track_caller]
+    pub fn versioned_sql_store(
+        self,
+        id: &str,
+        database: &str,
+        options: SqlOptions,
+        version_column: Identifier,
+    ) -> Self {
+        let version_column = Some(version_column);
+        self.add(id, Kind::SqlStore { database: database.to_owned(), options, version_column })
     }
 
     /// Adds a store that is replicated with Raft (`store.kv.raft`). Requires [`ConfigBuilder::cluster`].
@@ -320,7 +338,9 @@ impl Kind {
             #[cfg(feature = "sql")]
             Self::Sqlite(options) => sql::write_sqlite(options, yaml),
             #[cfg(feature = "sql")]
-            Self::SqlStore { database, options } => sql::write_store(database, options, yaml),
+            Self::SqlStore { database, options, version_column } => {
+                sql::write_store(database, options, version_column.as_ref(), yaml)
+            }
             #[cfg(feature = "postgres")]
             Self::Postgres(options) => postgres::write(options, yaml),
         }

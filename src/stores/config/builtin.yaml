@@ -35,3 +35,4 @@ entries:
     database: app:database
     table_name: records
     create_table: true
+    cleanup_interval: 1m

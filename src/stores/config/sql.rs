@@ -6,15 +6,18 @@ use std::time::Duration;
 use super::entry_id::{EntryId, Reference, Wanted};
 use super::fields::{Example, FieldValue, Fields};
 use super::nodes::YamlMapping;
-use crate::adapters::sql::{Identifier, SqliteFile, SqliteOptions, Synchronous, TableNames};
+use crate::adapters::sql::{
+    Database, Identifier, SqliteFile, SqliteOptions, Synchronous, TableNames, Versions,
+};
 use crate::core::types::error::{Error, Result};
-use crate::stores::store::SqlOptions;
+use crate::stores::store::{SqlOptions, SqlStore};
 
 /// Entry of the kind `store.sql`: a store in a database table.
 #[derive(Clone, Debug)]
 pub struct SqlStoreEntry {
     pub(super) database: Reference,
     pub(super) options: SqlOptions,
+    versions: Option<Versions>,
 }
 
 impl SqlStoreEntry {
@@ -29,6 +32,11 @@ impl SqlStoreEntry {
     pub fn options(&self) -> &SqlOptions {
         &self.options
     }
+
+    /// Returns the store, whose table is not open yet.
+    pub(crate) fn store_in(&self, database: Database) -> SqlStore {
+        SqlStore::new(database, self.options.clone(), self.versions.clone())
+    }
 }
 
 /// Reads the options of an SQL store. Returns None if a required field is missing or invalid.
@@ -36,6 +44,10 @@ pub(super) fn read_store(fields: &mut Fields<'_>) -> Option<SqlStoreEntry> {
     // Reading continues after a problem, so that the problems of all fields are reported.
     let database = Reference::read(fields, "database", Example("app:database"), Wanted::Database);
     let names = read_names(fields);
+    let versions = fields.optional("version_column_name", |value| {
+        let column = Identifier::new(value.text()?)?;
+        names.as_ref().map(|names| Versions::new(names, column)).transpose()
+    });
     let cleanup_interval = fields.optional("cleanup_interval", |value| value.interval()).flatten();
     let create_table = fields.optional("create_table", |value| value.boolean());
     let TableNames { table, key, payload, expire } = names?;
@@ -47,16 +59,24 @@ pub(super) fn read_store(fields: &mut Fields<'_>) -> Option<SqlStoreEntry> {
         create_table: create_table.unwrap_or(false),
         ..SqlOptions::new(table)
     };
-    Some(SqlStoreEntry { database: database?, options })
+    Some(SqlStoreEntry { database: database?, options, versions: versions.flatten() })
 }
 
 /// Writes the options of an SQL store as YAML fields. The option `clock` has no YAML form.
-pub(super) fn write_store(database: &str, options: &SqlOptions, yaml: &mut YamlMapping) {
+pub(super) fn write_store(
+    database: &str,
+    options: &SqlOptions,
+    version_column: Option<&Identifier>,
+    yaml: &mut YamlMapping,
+) {
     yaml.add_text("database", database);
     yaml.add_text("table_name", options.table.as_str());
     yaml.add_text("id_column_name", options.key_column.as_str());
     yaml.add_text("payload_column_name", options.payload_column.as_str());
     yaml.add_text("expire_column_name", options.expire_column.as_str());
+    if let Some(column) = version_column {
+        yaml.add_text("version_column_name", column.as_str());
+    }
     yaml.add_interval("cleanup_interval", options.cleanup_interval);
     yaml.add_unquoted("create_table", options.create_table);
 }

@@ -20,8 +20,6 @@ use crate::core::supervisor::Role;
 use crate::core::types::error::{Error, Result};
 use crate::core::types::value::Value;
 use crate::stores::config::{Config, EntryId, EntryKind, RegistryEntry};
-#[cfg(feature = "sql")]
-use crate::stores::store::SqlStore;
 use crate::stores::store::{MemoryStore, Store};
 
 /// Stores, databases and cluster node of an engine.
@@ -99,7 +97,7 @@ impl Resources {
                 let database = self.databases[sql.database()].clone();
                 database.create_folder()?;
                 // Open a temporary store, which creates the table.
-                SqlStore::open(database, sql.options().clone()).await?;
+                sql.store_in(database).with_table().await?;
                 Ok(())
             }
             #[cfg(feature = "node")]
@@ -129,7 +127,7 @@ impl Resources {
                 if sql.options().create_table {
                     self.check_sqlite_folder_can_be_created(sql.database())?;
                 }
-                Ok(SqlStore::open_existing(database, sql.options().clone()).await?)
+                Ok(sql.store_in(database).with_existing_table().await?)
             }
             #[cfg(feature = "node")]
             EntryKind::RaftStore(options) => {

@@ -450,13 +450,18 @@ impl StoreHandle {
             self.check_key_permission(permission, &key)?;
         }
         let info = &self.shared.info;
-        self.require_feature(info.conditional_put && info.ttl && info.watch, "locks")?;
+        self.require_feature(info.conditional_put && info.ttl, "locks")?;
         let handle = Self::with_rights(
             self.id(),
             Arc::clone(&self.shared.store),
             self.shared.rights.clone(),
         );
         Ok((Self { lock_context: Arc::clone(&self.lock_context), ..handle }, key))
+    }
+
+    /// Returns true if the store has watches. Needs no permission.
+    pub(super) fn has_watches(&self) -> bool {
+        self.shared.info.watch
     }
 
     /// Returns the store, or an error if the handle was released.
@@ -528,8 +533,10 @@ impl StoreHandle {
         if is_supported {
             return Ok(());
         }
+        let needs_versions = self.backend() == Backend::Sql && feature != "watches";
+        let option = if needs_versions { ", or set version_column_name" } else { "" };
         Err(Error::invalid(format!(
-            "{} is a {} store, which has no {feature}; use store.memory or store.kv.raft",
+            "{} is a {} store, which has no {feature}; use store.memory or store.kv.raft{option}",
             self.shared.info.id, self.shared.info.backend
         )))
     }

@@ -4,7 +4,7 @@
 //! - If the database is down when the store opens, the first operation opens the table.
 //! - If the first write is to create the table, reads before it find an empty store.
 //!
-//! There are no versions, conditional writes, transactions or watches.
+//! With versions, each write is a transaction, and can have conditions. There are no watches.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -14,10 +14,14 @@ use async_trait::async_trait;
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::{Backend, Consistency, Info, Store, unsupported};
-use crate::adapters::sql::{Database, Identifier, SqlClock, Table, TableNames, TableOptions};
+use crate::adapters::sql::{
+    Database, Identifier, SqlClock, Table, TableNames, TableOptions, Transaction, Versions,
+};
+use crate::core::kv::SessionStamp;
 use crate::core::policy::Rights;
 use crate::core::types::entry::{
-    Condition, Entry, Key, ListQuery, Page, PutOptions, Read, Version,
+    Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes,
+    Version,
 };
 use crate::core::types::error::{Error, ErrorKind, Result};
 use crate::core::types::value::{Encoded, Shape, Value};
@@ -77,6 +81,7 @@ enum IfMissing {
 pub struct SqlStore {
     database: Database,
     options: TableOptions,
+    versions: Option<Versions>,
     /// True if the first write must also create the folder for the SQLite file, in case it is
     /// missing.
     creates_folder: bool,
@@ -96,10 +101,24 @@ impl SqlStore {
     /// If the database is reachable, fails with `INVALID` if the table is still missing or has
     /// unsuitable columns, and with `INTERNAL` if the database is damaged.
     pub async fn open(database: impl Into<Database>, options: SqlOptions) -> Result<Arc<Self>> {
-        let store = Arc::new(Self::new(database.into(), options));
-        let attempt = store.table_for_write().await.map(drop);
-        ignore_unreachable(attempt)?;
-        Ok(store)
+        Self::new(database.into(), options, None).with_table().await
+    }
+
+    /// Opens a store like [`SqlStore::open`], with versions, conditional writes, transactions and locks.
+    ///
+    /// It needs `version_column` and a second table. `options.create_table` creates both with a new
+    /// table. For an existing one, the errors contain the SQL.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`SqlStore::open`].
+    pub async fn open_versioned(
+        database: impl Into<Database>,
+        options: SqlOptions,
+        version_column: Identifier,
+    ) -> Result<Arc<Self>> {
+        let mut store = Self::new(database.into(), options, None);
+        store.versions = Some(Versions::new(&store.options.names, version_column)?);
+        store.with_table().await
     }
 
     /// Opens a store like [`SqlStore::open`], but only uses what already exists in the database.
@@ -112,13 +131,21 @@ impl SqlStore {
         database: impl Into<Database>,
         options: SqlOptions,
     ) -> Result<Arc<Self>> {
-        let store = Arc::new(Self { creates_folder: true, ..Self::new(database.into(), options) });
-        let attempt = store.existing_table().await.map(drop);
-        ignore_unreachable(attempt)?;
-        Ok(store)
+        Self::new(database.into(), options, None).with_existing_table().await
     }
 
-    fn new(database: Database, options: SqlOptions) -> Self {
+    pub(crate) async fn with_table(self) -> Result<Arc<Self>> {
+        ignore_unreachable(self.table_for_write().await.map(drop))?;
+        Ok(Arc::new(self))
+    }
+
+    pub(crate) async fn with_existing_table(mut self) -> Result<Arc<Self>> {
+        self.creates_folder = true;
+        ignore_unreachable(self.existing_table().await.map(drop))?;
+        Ok(Arc::new(self))
+    }
+
+    pub(crate) fn new(database: Database, options: SqlOptions, versions: Option<Versions>) -> Self {
         let names = TableNames {
             table: options.table,
             key: options.key_column,
@@ -133,6 +160,7 @@ impl SqlStore {
                 create_table: options.create_table,
                 clock: options.clock,
             },
+            versions,
             creates_folder: false,
             table: OnceLock::new(),
             open_attempts: OpenAttempts::default(),
@@ -190,12 +218,12 @@ impl SqlStore {
     /// Makes one attempt to open the table in the database.
     async fn try_open_table(&self, if_missing: IfMissing) -> Result<Option<Table>> {
         if if_missing == IfMissing::ReturnNone {
-            return self.database.find_table(&self.options).await;
+            return self.database.find_table_with(&self.options, self.versions.as_ref()).await;
         }
         if self.creates_folder && self.options.create_table {
             self.database.create_folder()?;
         }
-        self.database.open_table(&self.options).await.map(Some)
+        self.database.open_table_with(&self.options, self.versions.as_ref()).await.map(Some)
     }
 }
 
@@ -218,9 +246,9 @@ impl Store for SqlStore {
 
             list: true,
             ttl: true,
-            versioned: false,
-            conditional_put: false,
-            transact: false,
+            versioned: self.versions.is_some(),
+            conditional_put: self.versions.is_some(),
+            transact: self.versions.is_some(),
             watch: false,
         }
     }
@@ -254,7 +282,7 @@ impl Store for SqlStore {
         shape: &Shape,
         options: PutOptions,
     ) -> Result<Entry> {
-        if options.condition != Condition::None {
+        if options.condition != Condition::None && self.versions.is_none() {
             return Err(unsupported(Backend::Sql, "conditional writes"));
         }
         if *shape != Shape::Implied {
@@ -262,18 +290,50 @@ impl Store for SqlStore {
             Encoded::with_shape(&value, shape)?;
         }
         let table = self.table_for_write().await?;
+        if self.versions.is_some() {
+            let put = Transaction::single(Operation::Put { key, value, options }, shape);
+            let Some(OperationResult::Put(entry)) = table.transact(put).await?.pop() else {
+                unreachable!("a put returns its entry")
+            };
+            return Ok(entry);
+        }
         let expires_at = table.upsert_shaped(&key, &value, shape, options.ttl).await?;
         Ok(Entry { key, value, version: Version::Unversioned, expires_at })
     }
 
     async fn delete(&self, key: &Key, if_version: Option<Version>) -> Result<bool> {
-        if if_version.is_some() {
+        if if_version.is_some() && self.versions.is_none() {
             return Err(unsupported(Backend::Sql, "conditional writes"));
         }
         match self.existing_table().await? {
+            Some(table) if self.versions.is_some() => {
+                let delete = Operation::Delete { key: key.clone(), if_version };
+                let results = table.transact(Transaction::single(delete, &Shape::Implied)).await?;
+                Ok(results == [OperationResult::Deleted(true)])
+            }
             Some(table) => table.delete(key).await,
+            None if if_version.is_some() => Err(Error::absent(key.as_str())),
             None => Ok(false),
         }
+    }
+
+    async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
+        self.transact_shaped(None, operations, &Shapes::default()).await
+    }
+
+    async fn transact_shaped(
+        &self,
+        stamp: Option<SessionStamp>,
+        operations: &[Operation],
+        shapes: &Shapes,
+    ) -> Result<Vec<OperationResult>> {
+        if stamp.is_some() {
+            return Err(unsupported(Backend::Sql, "sessions"));
+        }
+        if self.versions.is_none() {
+            return Err(unsupported(Backend::Sql, "transactions"));
+        }
+        self.table_for_write().await?.transact(Transaction::new(operations, shapes)).await
     }
 
     async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {

@@ -2,6 +2,7 @@
 
 use super::args::LocationArgs;
 use super::{open, output, secret_file};
+use crate::adapters::sql::SqliteFile;
 use crate::core::types::error::{Error, ErrorKind};
 use crate::core::types::keyspace::Keyspace;
 use crate::stores::config::{
@@ -39,9 +40,20 @@ impl OpenStore {
     /// Warns if writes to this store are lost when the process ends.
     pub fn warn_if_in_memory(&self) {
         let id = self.store.id();
-        if self.store.backend() == Backend::Memory || self.is_only_in_this_process() {
+        if self.is_in_memory() {
             output::warning(&format!("{id} is in memory: writes are lost when this command ends"));
         }
+    }
+
+    /// Returns true if the entries are only in the memory of this process.
+    pub fn is_in_memory(&self) -> bool {
+        let kind = |id: &str| self.engine.config().entry(id).map(|entry| entry.kind());
+        if let Some(EntryKind::SqlStore(store)) = kind(self.store.id())
+            && let Some(EntryKind::SqliteDatabase(database)) = kind(store.database().as_str())
+        {
+            return database.file == SqliteFile::Memory;
+        }
+        self.store.backend() == Backend::Memory || self.is_only_in_this_process()
     }
 
     /// Returns true for a `store.kv.crdt` whose only replica is in the memory of this process.

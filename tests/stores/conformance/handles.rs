@@ -22,6 +22,10 @@ async fn info_reports_the_capabilities_of_each_kind_of_store() {
             Kind::Sqlite => (Backend::Sql, [false, true, false, false, true, false, false]),
             #[cfg(all(feature = "postgres", unix))]
             Kind::Postgres => (Backend::Sql, [true, true, false, false, true, false, false]),
+            #[cfg(feature = "sql")]
+            Kind::VersionedSqlite => (Backend::Sql, [false, true, true, true, true, true, false]),
+            #[cfg(all(feature = "postgres", unix))]
+            Kind::VersionedPostgres => (Backend::Sql, [true, true, true, true, true, true, false]),
             #[cfg(feature = "node")]
             Kind::Raft | Kind::RaftClient => (Backend::KvRaft, [true; 7]),
             #[cfg(feature = "node")]

@@ -32,6 +32,8 @@ const KINDS: &[Kind] = &[
     Kind::Memory,
     #[cfg(feature = "sql")]
     Kind::Sqlite,
+    #[cfg(feature = "sql")]
+    Kind::VersionedSqlite,
     #[cfg(feature = "node")]
     Kind::Raft,
     #[cfg(feature = "node")]
@@ -47,7 +49,8 @@ const KINDS: &[Kind] = &[
 ];
 
 /// Kinds that are also tested through both APIs of a server.
-const SERVED_KINDS: [Kind; 4] = [Kind::Memory, Kind::Sqlite, Kind::Raft, Kind::Crdt];
+const SERVED_KINDS: [Kind; 5] =
+    [Kind::Memory, Kind::Sqlite, Kind::VersionedSqlite, Kind::Raft, Kind::Crdt];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Api {
@@ -62,7 +65,7 @@ const ON_POSTGRES: &str = "PLIMSOLL_TEST_ON_POSTGRES";
 fn kinds() -> impl Iterator<Item = Kind> {
     #[cfg(unix)]
     if std::env::var_os(ON_POSTGRES).is_some() {
-        return [Kind::Postgres].iter().copied();
+        return [Kind::Postgres, Kind::VersionedPostgres].iter().copied();
     }
     KINDS.iter().copied()
 }

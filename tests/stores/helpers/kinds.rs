@@ -34,6 +34,12 @@ pub enum Kind {
     /// `store.sql` on a PostgreSQL server.
     #[cfg(all(feature = "postgres", unix))]
     Postgres,
+    /// `store.sql` with versions on an SQLite file.
+    #[cfg(feature = "sql")]
+    VersionedSqlite,
+    /// `store.sql` with versions on a PostgreSQL server.
+    #[cfg(all(feature = "postgres", unix))]
+    VersionedPostgres,
     /// `store.kv.raft` on a single node.
     ///
     /// Tests that count revisions cannot use this kind: the leader adds a revision for expired
@@ -80,6 +86,7 @@ enum Backing {
         store: Arc<SqlStore>,
         database: Database,
         place: Place,
+        is_versioned: bool,
     },
     /// Always Some, except while the store is reopened.
     #[cfg(feature = "node")]
@@ -105,9 +112,14 @@ impl Fixture {
         let backing = match kind {
             Kind::Memory => Backing::Memory(memory(max_size, 1, &clock)),
             #[cfg(feature = "sql")]
-            Kind::Sqlite => sql(Place::Folder(tempfile::tempdir().unwrap()), &clock).await,
+            Kind::Sqlite | Kind::VersionedSqlite => {
+                sql(Place::Folder(tempfile::tempdir().unwrap()), kind != Kind::Sqlite, &clock).await
+            }
             #[cfg(all(feature = "postgres", unix))]
-            Kind::Postgres => sql(Place::Role(postgres::shared().new_role()), &clock).await,
+            Kind::Postgres | Kind::VersionedPostgres => {
+                sql(Place::Role(postgres::shared().new_role()), kind != Kind::Postgres, &clock)
+                    .await
+            }
             #[cfg(feature = "node")]
             Kind::Raft => raft(reach::Reach::Node, &clock).await,
             #[cfg(feature = "node")]
@@ -131,9 +143,9 @@ impl Fixture {
         match &mut self.backing {
             Backing::Memory(store) => *store = memory(self.max_size, self.openings, &self.clock),
             #[cfg(feature = "sql")]
-            Backing::Sql { store, database, place } => {
+            Backing::Sql { store, database, place, is_versioned } => {
                 database.close().await;
-                (*store, *database) = open_sql(place, &self.clock).await;
+                (*store, *database) = open_sql(place, *is_versioned, &self.clock).await;
             }
             #[cfg(feature = "node")]
             Backing::Raft(kind) => {
@@ -181,6 +193,8 @@ impl Fixture {
         match self.backing {
             #[cfg(feature = "node")]
             Backing::Raft(_) => 1,
+            #[cfg(feature = "sql")]
+            Backing::Sql { is_versioned: true, .. } => 1,
             _ => self.openings,
         }
     }
@@ -238,13 +252,28 @@ fn memory(max_size: u64, epoch: u64, clock: &ManualClock) -> Arc<MemoryStore> {
 }
 
 #[cfg(feature = "sql")]
-async fn sql(place: Place, clock: &ManualClock) -> Backing {
-    let (store, database) = open_sql(&place, clock).await;
-    Backing::Sql { store, database, place }
+async fn sql(place: Place, is_versioned: bool, clock: &ManualClock) -> Backing {
+    let (store, database) = open_sql(&place, is_versioned, clock).await;
+    if is_versioned {
+        let set_epoch = "UPDATE entries_revision SET epoch = 1";
+        match &place {
+            Place::Folder(folder) => {
+                let file = rusqlite::Connection::open(folder.path().join("store.db")).unwrap();
+                file.execute_batch(set_epoch).unwrap();
+            }
+            #[cfg(all(feature = "postgres", unix))]
+            Place::Role(role) => postgres::shared().run_as(role, set_epoch),
+        }
+    }
+    Backing::Sql { store, database, place, is_versioned }
 }
 
 #[cfg(feature = "sql")]
-async fn open_sql(place: &Place, clock: &ManualClock) -> (Arc<SqlStore>, Database) {
+async fn open_sql(
+    place: &Place,
+    is_versioned: bool,
+    clock: &ManualClock,
+) -> (Arc<SqlStore>, Database) {
     let database = match place {
         Place::Folder(folder) => Database::from(SqliteDatabase::open(SqliteOptions {
             // These tests check the effects of statements, not durability.
@@ -262,8 +291,13 @@ async fn open_sql(place: &Place, clock: &ManualClock) -> (Arc<SqlStore>, Databas
         clock: SqlClock::Bound(Arc::new(clock.clone())),
         ..SqlOptions::new(Identifier::new("entries").unwrap())
     };
-    let store = SqlStore::open(database.clone(), options).await.unwrap();
-    (store, database)
+    let store = if is_versioned {
+        SqlStore::open_versioned(database.clone(), options, Identifier::new("version").unwrap())
+            .await
+    } else {
+        SqlStore::open(database.clone(), options).await
+    };
+    (store.unwrap(), database)
 }
 
 /// Name of the store in its handles.

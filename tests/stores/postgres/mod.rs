@@ -32,6 +32,10 @@ mod pooler;
 mod sockets;
 mod table;
 mod tls;
+mod transactions;
+#[allow(clippy::duplicate_mod, reason = "these tests run on both databases")]
+#[path = "../sqlite/versions.rs"]
+mod versions;
 mod writes;
 
 use crate::support::postgres;
@@ -97,6 +101,13 @@ impl Fixture {
         self.server.value(&self.role, sql)
     }
 
+    /// Has another program start a transaction. Returns the future that commits it.
+    async fn begin(&self, sql: &str) -> impl Future<Output = ()> {
+        let other = self.session().await;
+        other.batch_execute(&format!("BEGIN; {sql}")).await.unwrap();
+        async move { other.batch_execute("COMMIT").await.unwrap() }
+    }
+
     /// A connection of another program.
     async fn session(&self) -> tokio_postgres::Client {
         self.server.connect(&self.role).await.unwrap()
@@ -115,6 +126,12 @@ impl Fixture {
 
     fn database(&self) -> Arc<PostgresDatabase> {
         PostgresDatabase::open(self.postgres_options())
+    }
+
+    /// The database, with a timeout for connections that a busy machine does not reach.
+    fn patient_database(&self) -> Arc<PostgresDatabase> {
+        let connect_timeout = std::time::Duration::from_secs(60);
+        PostgresDatabase::open(PostgresOptions { connect_timeout, ..self.postgres_options() })
     }
 
     /// The store on the seed's names, with the bound clock.

@@ -4,13 +4,14 @@
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use plimsoll::error::{ErrorKind, Outcome};
 use plimsoll::sql::{PoolOptions, PostgresDatabase, PostgresOptions};
-use plimsoll::store::StoreHandle;
+use plimsoll::store::{LockOptions, StoreHandle};
 
 use super::Fixture;
+use super::versions::open_with;
 use crate::support::ports::free_port;
 use crate::support::postgres::{DATABASE, PASSWORD};
 use crate::support::program::require;
@@ -19,36 +20,39 @@ use crate::support::wait::wait_until;
 /// PgBouncer's message for a server that is lost in the middle of a statement.
 const LOST_SERVER: &[u8] = b"SFATAL\0C08P01\0Mserver conn crashed?\0\0";
 
-/// Relays connections to the server. Once it is armed, it replaces the server's next answer as a
-/// whole by PgBouncer's message, and closes the connection.
-fn relay(server_port: u16) -> (u16, Arc<AtomicBool>) {
+/// Relays connections to the server. Once the countdown is set to n, it replaces the server's nth
+/// answer as a whole by PgBouncer's message, and closes the connection.
+fn relay(server_port: u16) -> (u16, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
-    let is_armed = Arc::new(AtomicBool::new(false));
-    let armed = Arc::clone(&is_armed);
+    let countdown = Arc::new(AtomicUsize::new(0));
+    let shared = Arc::clone(&countdown);
     std::thread::spawn(move || {
         for client in listener.incoming().flatten() {
             let server = TcpStream::connect(("127.0.0.1", server_port)).unwrap();
             let (mut from, mut to) = (client.try_clone().unwrap(), server.try_clone().unwrap());
             std::thread::spawn(move || std::io::copy(&mut from, &mut to));
-            let armed = Arc::clone(&armed);
-            std::thread::spawn(move || relay_answers(server, client, &armed));
+            let shared = Arc::clone(&shared);
+            std::thread::spawn(move || relay_answers(server, client, &shared));
         }
     });
-    (port, is_armed)
+    (port, countdown)
 }
 
-fn relay_answers(mut server: TcpStream, mut client: TcpStream, is_armed: &AtomicBool) {
+fn relay_answers(mut server: TcpStream, mut client: TcpStream, countdown: &AtomicUsize) {
     let mut header = [0; 5];
     while server.read_exact(&mut header).is_ok() {
         let length = u32::from_be_bytes(header[1..].try_into().unwrap()) as usize;
         let mut message = vec![0; length - 4];
         server.read_exact(&mut message).unwrap();
         let is_ready = header[0] == b'Z';
-        if !is_armed.load(Ordering::SeqCst) {
+        let left = countdown.load(Ordering::SeqCst);
+        if is_ready && left > 0 {
+            countdown.store(left - 1, Ordering::SeqCst);
+        }
+        if left != 1 {
             client.write_all(&[&header[..], &message].concat()).unwrap();
         } else if is_ready {
-            is_armed.store(false, Ordering::SeqCst);
             let length = u32::try_from(LOST_SERVER.len() + 4).unwrap().to_be_bytes();
             client.write_all(&[b"E", &length[..], LOST_SERVER].concat()).unwrap();
             let _ = client.shutdown(std::net::Shutdown::Both);
@@ -67,12 +71,12 @@ async fn write_that_a_pooler_loses_after_the_commit_is_not_retried() {
              AS 'BEGIN INSERT INTO log VALUES (NEW.value); RETURN NEW; END'; \
          CREATE TRIGGER note AFTER INSERT OR UPDATE ON kv_store FOR EACH ROW EXECUTE FUNCTION note()",
     );
-    let (port, is_armed) = relay(fixture.server.port());
+    let (port, countdown) = relay(fixture.server.port());
     let options = PostgresOptions { port, ..fixture.postgres_options() };
     let store = fixture.open(PostgresDatabase::open(options), fixture.options()).await.unwrap();
     store.set("k", 1, None).await.unwrap();
 
-    is_armed.store(true, Ordering::SeqCst);
+    countdown.store(1, Ordering::SeqCst);
     let error = store.set("k", 2, None).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     assert_eq!(error.outcome(), Some(Outcome::Unknown), "{error}");
@@ -82,8 +86,38 @@ async fn write_that_a_pooler_loses_after_the_commit_is_not_retried() {
 
     // A read is no second write.
     assert_eq!(store.get("k").await, Ok(Some(2.into())));
-    is_armed.store(true, Ordering::SeqCst);
+    countdown.store(1, Ordering::SeqCst);
     assert_eq!(store.get("k").await, Ok(Some(2.into())));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
+async fn transaction_has_an_unknown_outcome_only_if_its_commit_is_lost() {
+    const COMMIT: usize = 4;
+    let fixture = Fixture::empty();
+    let (port, countdown) = relay(fixture.server.port());
+    let database = PostgresDatabase::open(PostgresOptions { port, ..fixture.postgres_options() });
+    let store = open_with(database, fixture.options()).await.unwrap();
+    let revision =
+        || fixture.value("SELECT version FROM kv_store").unwrap().parse::<u64>().unwrap();
+    for lost in 1..=COMMIT {
+        // This write prepares the statements, which takes further round trips.
+        store.set("k", 1, None).await.unwrap();
+        let before = revision();
+        countdown.store(lost, Ordering::SeqCst);
+        let outcome = store.set("k", 2, None).await.err().and_then(|error| error.outcome());
+        assert_eq!(outcome == Some(Outcome::Unknown), lost == COMMIT, "{lost}");
+        assert_eq!(revision() - before, u64::from(outcome != Some(Outcome::None)), "{lost}");
+    }
+
+    // A lock finds its own entry by a read, and writes it again.
+    let before = revision();
+    store.delete("k", None).await.unwrap();
+    countdown.store(COMMIT, Ordering::SeqCst);
+    let lock = store.lock("k", LockOptions::default()).await.unwrap();
+    assert_eq!(lock.token(), before + 3);
+    lock.release().await.unwrap();
+    assert_eq!(store.has("k").await, Ok(false));
 }
 
 /// PgBouncer with one connection to the server.

@@ -19,6 +19,7 @@ mod foreign;
 mod jsonb;
 mod listing;
 mod table;
+mod versions;
 mod writes;
 
 use std::path::{Path, PathBuf};
@@ -78,6 +79,13 @@ impl Fixture {
 
     fn path(&self) -> PathBuf {
         self.folder.path().join("test.db")
+    }
+
+    /// Has another program start a transaction. Returns the future that commits it.
+    async fn begin(&self, sql: &str) -> impl Future<Output = ()> {
+        let other = self.other_program();
+        other.execute_batch(&format!("BEGIN; {sql}")).unwrap();
+        async move { other.execute_batch("COMMIT").unwrap() }
     }
 
     /// A connection of another program.

@@ -22,6 +22,7 @@ use super::connection::{Answer, Connection};
 use super::failure::Failure;
 use super::pool::{Lease, Pool};
 use super::scan::Scan;
+use super::transaction::BoundTransaction;
 use crate::adapters::sql::SqlClock;
 use crate::core::types::error::Result;
 
@@ -37,6 +38,7 @@ enum Work {
     Statement(Arc<str>, Vec<Parameter>),
     Script(Arc<str>),
     Scan(Scan),
+    Transaction(BoundTransaction),
 }
 
 /// Value of a statement parameter.
@@ -80,6 +82,11 @@ impl Query {
         Self { work: Work::Scan(scan), is_write: false }
     }
 
+    /// Creates a query that writes to a table with versions.
+    pub(super) fn transaction(transaction: BoundTransaction) -> Self {
+        Self { work: Work::Transaction(transaction), is_write: true }
+    }
+
     async fn run(&self, connection: &mut Connection) -> Result<Answer, Failure> {
         match &self.work {
             Work::Statement(text, parameters) => {
@@ -91,6 +98,7 @@ impl Query {
             }
             Work::Script(text) => connection.run_script(text).await,
             Work::Scan(scan) => scan.run(connection).await,
+            Work::Transaction(transaction) => Box::pin(transaction.run(connection)).await,
         }
     }
 }
@@ -98,6 +106,10 @@ impl Query {
 /// Runs a query on a connection of the pool, and retries once if an idle connection was stale.
 pub(super) async fn run_query(pool: &Arc<Pool>, query: &Query) -> Result<Answer> {
     let to_error = |failure: Failure| failure.into_error(pool.options(), query.is_write);
+    let _turn = match &query.work {
+        Work::Transaction(it) => Some(it.wait_for_turn(pool.options().statement_timeout).await?),
+        _ => None,
+    };
     let mut is_first_attempt = true;
     loop {
         let lease = pool.lease().await.map_err(to_error)?;
@@ -129,7 +141,8 @@ async fn run_once(pool: &Pool, mut lease: Lease, query: &Query) -> Result<Answer
         match timeout(pool.options().statement_timeout, &mut statement).await {
             Ok(Ok(answer)) => (Ok(answer), true),
             Ok(Err(failure)) => {
-                let has_open_transaction = matches!(query.work, Work::Scan(_));
+                let has_open_transaction =
+                    matches!(query.work, Work::Scan(_) | Work::Transaction(_));
                 let is_reusable = !has_open_transaction && failure.is_connection_usable();
                 (Err(failure), is_reusable)
             }

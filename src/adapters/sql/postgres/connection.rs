@@ -18,6 +18,7 @@ use super::failure::{Failure, may_be_tls_mismatch};
 use super::options::{Address, PostgresOptions, SslMode};
 use super::report::Stage;
 use super::tls::Tls;
+use crate::adapters::sql::versions::Decision;
 use crate::core::types::error::Error;
 use crate::core::types::limits::POSTGRES_STATEMENTS_MAX;
 
@@ -110,11 +111,13 @@ impl Connector {
 }
 
 /// Result of a statement.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Answer {
     pub(super) rows: Vec<Row>,
     /// Number of rows that were read or written.
     pub(super) affected: u64,
+    /// Result of a transaction on a table with versions.
+    pub(super) decision: Option<Decision>,
 }
 
 /// Returns the value in a column of a row. `index` is the column's position in the statement, from 0.
@@ -154,7 +157,7 @@ impl Connection {
             Ok(rows) => pin!(rows),
             Err(error) => return Err(self.classify_error(&error, Stage::Sent).await),
         };
-        let mut answer = Answer { rows: Vec::new(), affected: 0 };
+        let mut answer = Answer::default();
         while let Some(row) = rows.next().await {
             match row {
                 Ok(row) => answer.rows.push(row),
@@ -172,7 +175,7 @@ impl Connection {
     /// Runs several statements without parameters as one transaction.
     pub(super) async fn run_script(&mut self, text: &str) -> Result<Answer, Failure> {
         match self.client.batch_execute(text).await {
-            Ok(()) => Ok(Answer { rows: Vec::new(), affected: 0 }),
+            Ok(()) => Ok(Answer::default()),
             Err(error) => Err(self.classify_error(&error, Stage::Complete).await),
         }
     }

@@ -12,7 +12,7 @@ use super::statements::{PayloadType, Statements};
 use crate::adapters::sql::schema::{
     ColumnDescription, ColumnType, KeyLimit, RelationKind, TableDescription, TableNames,
 };
-use crate::adapters::sql::{SqlClock, TableOptions};
+use crate::adapters::sql::{SqlClock, TableOptions, Versions};
 use crate::core::types::entry::Key;
 use crate::core::types::error::{Error, Result};
 
@@ -33,15 +33,19 @@ impl TableInfo {
     ///
     /// # Errors
     /// `INVALID`, naming the configuration field, if a store can't use the table.
-    pub(super) fn new(options: &TableOptions, definition: &TableDefinition) -> Result<Self> {
+    pub(super) fn new(
+        options: &TableOptions,
+        versions: Option<&Versions>,
+        definition: &TableDefinition,
+    ) -> Result<Self> {
         let names = options.names.clone();
-        let key_limit = names.check_table(&definition.table)?;
+        let key_limit = names.check_table_with(&definition.table, versions)?;
         // `check_table` has already rejected the column types that can't hold payloads.
         let Some(payload_type) = definition.payload_type else {
             return Err(Error::internal("a payload column of no type that holds payloads"));
         };
         Ok(Self {
-            statements: Statements::new(&names, payload_type),
+            statements: Statements::new(&names, payload_type, versions),
             payload_type,
             is_durable: definition.is_durable,
             clock: options.clock.clone(),

@@ -4,7 +4,7 @@
 //! The kind of an error shows where the problem lies. The error also says whether a retry may help, and
 //! whether a failed write was applied (its outcome).
 //!
-//! Each statement is its own transaction. PostgreSQL reports the statement as complete before the commit,
+//! A single statement is its own transaction. PostgreSQL reports it as complete before the commit,
 //! and reports that it is ready for the next statement after the commit. A write succeeds when PostgreSQL
 //! is ready. A failed write had no effect if it was not sent, or if an error report proves it (see
 //! `report`). Otherwise its outcome is unknown, and this store does not send it again.
@@ -73,6 +73,11 @@ impl Failure {
     /// Creates a failure for a statement that did not end even after its cancellation.
     pub(super) fn no_response() -> Self {
         Self { cause: Cause::NoResponse, stage: Stage::Sent }
+    }
+
+    /// Records that the commit of the statement's transaction was never sent.
+    pub(super) fn before_commit(self) -> Self {
+        if self.proves_no_effect() { self } else { Self { stage: Stage::Unsent, ..self } }
     }
 
     /// Turns the server's report of a canceled statement into a timeout, after this client canceled it.

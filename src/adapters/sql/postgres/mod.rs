@@ -14,8 +14,9 @@
 //! Guarantees for the caller:
 //! 1. Every call ends. It waits up to `connect_timeout` for a connection and up to `statement_timeout`
 //!    for the statement. If the statement has to be canceled, the call waits up to another
-//!    `connect_timeout`. If `access` repeats the call, these times apply twice.
-//! 2. A write is one statement in its own transaction. It is acknowledged after the commit.
+//!    `connect_timeout`. If `access` repeats the call, these times apply twice. A transaction first waits
+//!    up to `statement_timeout` for its turn.
+//! 2. A write is one statement, or with versions one `transaction`. It is acknowledged after the commit.
 //! 3. The error of a failed write says whether the write was applied, or that this is unknown. `failure`
 //!    describes the rules.
 //! 4. If the caller drops the future of a write, the write is applied completely or not at all.
@@ -38,6 +39,7 @@ mod runtime;
 mod scan;
 mod statements;
 mod tls;
+mod transaction;
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -51,9 +53,11 @@ use self::describe::{TableDefinition, TableInfo};
 use self::pool::Pool;
 use self::runtime::Background;
 use self::statements::PayloadType;
+use self::transaction::BoundTransaction;
 use super::range::KeyRange;
 use super::schema::{Dialect, TableNames, is_schema_mismatch};
-use super::{Identifier, TableOptions, payload};
+use super::versions::{Decision, Transaction, Versions};
+use super::{Identifier, TableOptions, payload, to_bigint};
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read, Ttl};
@@ -113,25 +117,28 @@ impl PostgresDatabase {
     pub(super) async fn open_table(
         self: &Arc<Self>,
         options: &TableOptions,
+        versions: Option<&Versions>,
     ) -> Result<PostgresTable> {
         options.names.check()?;
-        let info = match self.read_table(options).await? {
+        let info = match self.read_table(options, versions).await? {
             Some(info) => info,
             None if options.create_table => {
                 // Another process may create the table at the same time, so an error here counts only if
                 // the table is still missing.
-                let created = self.create_table(&options.names).await;
-                match (self.read_table(options).await?, created) {
+                let created = self.create_table(&options.names, versions).await;
+                match (self.read_table(options, versions).await?, created) {
                     (Some(info), _) => info,
                     (None, Err(error)) => return Err(error),
-                    (None, Ok(())) => return Err(self.missing_table(&options.names)),
+                    (None, Ok(())) => return Err(self.missing_table(&options.names, versions)),
                 }
             }
-            None => return Err(self.missing_table_with_hint(options).await),
+            None => return Err(self.missing_table_with_hint(options, versions).await),
         };
         let table = PostgresTable {
             database: Arc::clone(self),
             options: options.clone(),
+            versions: versions.cloned(),
+            turns: Arc::new(Semaphore::new(transaction::TURNS)),
             info: Arc::new(RwLock::new(Arc::new(info))),
             cleanup: Mutex::new(None),
         };
@@ -142,13 +149,24 @@ impl PostgresDatabase {
     }
 
     /// Reads and checks the definition of a table. Returns None if the table does not exist.
-    async fn read_table(&self, options: &TableOptions) -> Result<Option<TableInfo>> {
-        let definition = self.describe(options.names.clone()).await?;
-        definition.map(|definition| TableInfo::new(options, &definition)).transpose()
+    async fn read_table(
+        &self,
+        options: &TableOptions,
+        versions: Option<&Versions>,
+    ) -> Result<Option<TableInfo>> {
+        let Some(definition) = self.describe(options.names.clone()).await? else { return Ok(None) };
+        let info = TableInfo::new(options, versions, &definition)?;
+        if let Some(versions) = versions {
+            let answer = self.run_query(Query::read(versions.select_counter(), Vec::new())).await;
+            versions.check_counter(answer.map(|it| !it.rows.is_empty()), Dialect::Postgres)?;
+        }
+        Ok(Some(info))
     }
 
-    async fn create_table(&self, names: &TableNames) -> Result<()> {
-        let Err(error) = self.run_query(Query::script(names.ddl(Dialect::Postgres))).await else {
+    async fn create_table(&self, names: &TableNames, versions: Option<&Versions>) -> Result<()> {
+        let Err(error) =
+            self.run_query(Query::script(names.ddl_with(Dialect::Postgres, versions))).await
+        else {
             return Ok(());
         };
         // The only existing object that CREATE TABLE refers to is the schema in the table name.
@@ -162,10 +180,14 @@ impl PostgresDatabase {
     }
 
     /// Returns the error for a missing table.
-    async fn missing_table_with_hint(&self, options: &TableOptions) -> Error {
+    async fn missing_table_with_hint(
+        &self,
+        options: &TableOptions,
+        versions: Option<&Versions>,
+    ) -> Error {
         // PostgreSQL converts names without quotes to lower case. If a table with the lower-case name exists,
         // the error suggests it.
-        let error = self.missing_table(&options.names);
+        let error = self.missing_table(&options.names, versions);
         let lower_case = options.names.table.as_str().to_ascii_lowercase();
         let lower_case = Identifier::with_schema(&lower_case).expect("a valid name in lower case");
         if lower_case == options.names.table {
@@ -213,8 +235,8 @@ impl PostgresDatabase {
         }
     }
 
-    fn missing_table(&self, names: &TableNames) -> Error {
-        names.missing_table(Dialect::Postgres, &self.pool.options().to_string())
+    fn missing_table(&self, names: &TableNames, versions: Option<&Versions>) -> Error {
+        names.missing_table_with(Dialect::Postgres, &self.pool.options().to_string(), versions)
     }
 
     fn overloaded_error(&self) -> Error {
@@ -243,6 +265,9 @@ impl fmt::Debug for PostgresDatabase {
 pub struct PostgresTable {
     database: Arc<PostgresDatabase>,
     options: TableOptions,
+    pub(super) versions: Option<Versions>,
+    /// Limits the number of transactions that have a connection.
+    turns: Arc<Semaphore>,
     /// Statements and limits of the table. They are updated when a statement no longer matches the table.
     info: Arc<RwLock<Arc<TableInfo>>>,
     /// Keeps the periodic deletion of expired rows running. Dropping the sender stops it.
@@ -257,15 +282,15 @@ impl PostgresTable {
 
     pub(super) async fn entry(&self, key: &Key) -> Result<Option<(Entry, Shape)>> {
         let build_query = |table: &TableInfo| {
-            Ok(Query::read(table.statements.entry.clone(), key_and_clock(table, key)?))
+            Ok(Query::read(table.statements.entry.clone(), key_and_clock(table, key, None)?))
         };
         let (table, answer) = self.run_query(build_query).await?;
         rows::to_entry(&table, key, &answer.rows)
     }
 
-    pub(super) async fn has(&self, key: &Key) -> Result<bool> {
+    pub(super) async fn has(&self, key: &Key, time: Option<UnixMillis>) -> Result<bool> {
         let build_query = |table: &TableInfo| {
-            Ok(Query::read(table.statements.has.clone(), key_and_clock(table, key)?))
+            Ok(Query::read(table.statements.has.clone(), key_and_clock(table, key, time)?))
         };
         let (_, answer) = self.run_query(build_query).await?;
         Ok(!answer.rows.is_empty())
@@ -280,7 +305,7 @@ impl PostgresTable {
     ) -> Result<Option<UnixMillis>> {
         let build_query = |table: &TableInfo| {
             table.check_key(key)?;
-            let payload = to_parameter(value, shape, table.payload_type)?;
+            let payload = Box::new(encode(value, shape, table.payload_type)?);
             let mut parameters: Vec<Parameter> = vec![Box::new(key.to_string()), payload];
             let Some(ttl) = ttl else {
                 return Ok(Query::write(table.statements.upsert.clone(), parameters));
@@ -289,6 +314,7 @@ impl PostgresTable {
             parameters.push(Box::new(ttl_ms));
             // The clock becomes the current time when the statement is sent.
             parameters.push(Box::new(table.clock.clone()));
+            parameters.push(Box::new(ttl.deadline().map(to_bigint)));
             Ok(Query::write(table.statements.upsert_ttl.clone(), parameters))
         };
         let (table, answer) = self.run_query(build_query).await?;
@@ -307,18 +333,41 @@ impl PostgresTable {
 
     pub(super) async fn delete(&self, key: &Key) -> Result<bool> {
         let build_query = |table: &TableInfo| {
-            Ok(Query::write(table.statements.delete.clone(), key_and_clock(table, key)?))
+            Ok(Query::write(table.statements.delete.clone(), key_and_clock(table, key, None)?))
         };
         let (_, answer) = self.run_query(build_query).await?;
         Ok(answer.affected > 0)
     }
 
-    pub(super) async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
+    pub(super) async fn transact(&self, transaction: Arc<Transaction>) -> Result<Decision> {
+        let build_query = |table: &TableInfo| {
+            Ok(Query::transaction(BoundTransaction {
+                transaction: Arc::clone(&transaction),
+                payloads: transaction.payloads(
+                    |key| table.check_key(key),
+                    |value, shape| encode(value, shape, table.payload_type),
+                )?,
+                sql: table.statements.transaction.clone().expect("the table has versions"),
+                clock: table.clock.clone(),
+                turns: Arc::clone(&self.turns),
+                idle_timeout: self.database.pool.options().connect_timeout,
+            }))
+        };
+        let (_, answer) = self.run_query(build_query).await?;
+        Ok(answer.decision.expect("a transaction has a decision"))
+    }
+
+    pub(super) async fn list(
+        &self,
+        query: &ListQuery,
+        rights: &Rights,
+        time: Option<UnixMillis>,
+    ) -> Result<Read<Page>> {
         let Some(range) = KeyRange::for_query(query) else {
             return Ok(Read::default());
         };
         let build_query =
-            |table: &TableInfo| Ok(rows::list(table, &range, query.items_max(), rights));
+            |table: &TableInfo| Ok(rows::list(table, &range, query.items_max(), rights, time));
         let (table, answer) = self.run_query(build_query).await?;
         rows::to_page(&table, query, &answer.rows)
     }
@@ -367,8 +416,9 @@ impl PostgresTable {
 
         // The table definition has changed. If a store can still use the table, repeat the query for the new
         // definition. This is safe because the failed statement has written nothing.
-        let Some(current) = self.database.read_table(&self.options).await? else {
-            return Err(self.database.missing_table(&self.options.names));
+        let versions = self.versions.as_ref();
+        let Some(current) = self.database.read_table(&self.options, versions).await? else {
+            return Err(self.database.missing_table(&self.options.names, versions));
         };
         if current.has_same_statements_and_limit(&table) {
             return Err(error);
@@ -399,18 +449,19 @@ async fn delete_expired_batch(pool: &Arc<Pool>, table: &TableInfo) -> bool {
 }
 
 /// Returns the parameters of a statement for one key: the key and the current time.
-fn key_and_clock(table: &TableInfo, key: &Key) -> Result<Vec<Parameter>> {
+fn key_and_clock(table: &TableInfo, key: &Key, time: Option<UnixMillis>) -> Result<Vec<Parameter>> {
     table.check_key(key)?;
-    let parameters: Vec<Parameter> = vec![Box::new(key.to_string()), Box::new(table.clock.clone())];
+    let parameters: Vec<Parameter> =
+        vec![Box::new(key.to_string()), Box::new(table.clock.at(time))];
     Ok(parameters)
 }
 
-/// Converts a value to a statement parameter of the type that the payload column needs.
-fn to_parameter(value: &Value, shape: &Shape, payload_type: PayloadType) -> Result<Parameter> {
-    let json = match payload_type {
-        PayloadType::Bytes => return Ok(Box::new(payload::encode_shaped(value, shape)?)),
-        PayloadType::Text | PayloadType::Json => payload::encode_shaped(value, shape)?,
-        PayloadType::Jsonb => payload::encode_shaped_jsonb(value, shape)?,
-    };
-    Ok(Box::new(String::from_utf8(json).expect("JSON is UTF-8")))
+/// Converts a value to the JSON that the payload column needs.
+fn encode(value: &Value, shape: &Shape, payload_type: PayloadType) -> Result<Vec<u8>> {
+    match payload_type {
+        PayloadType::Bytes | PayloadType::Text | PayloadType::Json => {
+            payload::encode_shaped(value, shape)
+        }
+        PayloadType::Jsonb => payload::encode_shaped_jsonb(value, shape),
+    }
 }

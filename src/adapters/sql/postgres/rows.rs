@@ -13,7 +13,8 @@ use super::scan::Scan;
 use super::statements::{PAGE_PAYLOADS_BYTES_MAX, PayloadType};
 use crate::adapters::sql::payload::{self, JsonColumn};
 use crate::adapters::sql::range::KeyRange;
-use crate::adapters::sql::row;
+use crate::adapters::sql::versions::to_version;
+use crate::adapters::sql::{from_bigint, row};
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read};
@@ -31,7 +32,13 @@ pub(super) fn to_entry(
 }
 
 /// Creates the query for a page of at most `limit` entries that the caller may read.
-pub(super) fn list(table: &TableInfo, range: &KeyRange, limit: usize, rights: &Rights) -> Query {
+pub(super) fn list(
+    table: &TableInfo,
+    range: &KeyRange,
+    limit: usize,
+    rights: &Rights,
+    time: Option<UnixMillis>,
+) -> Query {
     // One additional row shows whether there are more entries.
     let rows_max = limit + 1;
     // PostgreSQL does not know the caller's rights. A `Scan` filters the keys before it reads the rows.
@@ -39,7 +46,7 @@ pub(super) fn list(table: &TableInfo, range: &KeyRange, limit: usize, rights: &R
         return Query::scan(Scan {
             list_keys_sql: table.statements.list_keys.for_range(range),
             read_entries_sql: Arc::clone(&table.statements.entries_by_keys),
-            clock: table.clock.clone(),
+            clock: table.clock.at(time),
             range: range.clone(),
             rows_max,
             rights: rights.clone(),
@@ -48,7 +55,7 @@ pub(super) fn list(table: &TableInfo, range: &KeyRange, limit: usize, rights: &R
     let rows_max = i64::try_from(rows_max).expect("at most PAGE_ITEMS_MAX and one");
     let bytes_max = i64::try_from(PAGE_PAYLOADS_BYTES_MAX).expect("small");
     let mut parameters: Vec<Parameter> = vec![
-        Box::new(table.clock.clone()),
+        Box::new(table.clock.at(time)),
         Box::new(range.included_start()),
         Box::new(rows_max),
         Box::new(bytes_max),
@@ -63,7 +70,7 @@ pub(super) fn list(table: &TableInfo, range: &KeyRange, limit: usize, rights: &R
 pub(super) fn to_page(table: &TableInfo, query: &ListQuery, rows: &[Row]) -> Result<Read<Page>> {
     const KEY_COLUMN: usize = 0;
     const PAYLOAD_COLUMN: usize = 1;
-    const MATCH_COUNT_COLUMN: usize = 4;
+    const MATCH_COUNT_COLUMN: usize = 6;
 
     let mut page = Read::<Page>::default();
     let mut page_bytes = 0;
@@ -85,11 +92,10 @@ pub(super) fn to_page(table: &TableInfo, query: &ListQuery, rows: &[Row]) -> Res
 
 /// Returns the time at which an entry expires. Negative times count as 0.
 pub(super) fn to_deadline(ms: Option<i64>) -> Option<UnixMillis> {
-    ms.map(|ms| UnixMillis(u64::try_from(ms).unwrap_or(0)))
+    ms.map(from_bigint)
 }
 
-/// Builds an entry from three columns of a row: payload, payload length and deadline. `index` is the
-/// index of the first of them.
+/// Builds an entry from the columns that start at `index`: payload, its length, deadline, epoch, revision.
 fn entry_at(table: &TableInfo, key: Key, row: &Row, index: usize) -> Result<(Entry, Shape)> {
     let is_jsonb = matches!(table.payload_type, PayloadType::Jsonb);
     let kind = if is_jsonb { JsonColumn::Jsonb } else { JsonColumn::Text };
@@ -98,7 +104,8 @@ fn entry_at(table: &TableInfo, key: Key, row: &Row, index: usize) -> Result<(Ent
         None => Err(missing_payload_error(column(row, index + 1)?)),
     };
     let deadline = to_deadline(column(row, index + 2)?);
-    row::to_entry(&table.names, key, value, Ok(deadline))
+    let version = to_version(column(row, index + 3)?, column(row, index + 4)?)?;
+    row::to_entry(&table.names, key, value, Ok(deadline), version)
 }
 
 fn read_payload(payload_type: PayloadType, row: &Row, index: usize) -> Result<Option<&[u8]>> {

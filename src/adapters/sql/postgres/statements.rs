@@ -15,7 +15,8 @@ use std::sync::Arc;
 
 use crate::adapters::sql::range::KeyRange;
 use crate::adapters::sql::schema::TableNames;
-use crate::core::types::limits::{KEY_BYTES_MAX, PAGE_BYTES_MAX, PAYLOAD_BYTES_MAX};
+use crate::adapters::sql::versions::{Versions, version_columns};
+use crate::core::types::limits::{KEY_BYTES_MAX, PAGE_BYTES_MAX, PAYLOAD_BYTES_MAX, TTL_MS_MAX};
 
 /// Maximum size of the JSON payloads that the server sends for one page, exceeded by one row at most.
 ///
@@ -39,14 +40,14 @@ pub(super) enum PayloadType {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Statements {
     /// SQL that reads an entry. Parameters: key, current time.
-    /// Columns: payload (NULL if it is too long), payload length, deadline.
+    /// Columns: payload (NULL if it is too long), payload length, deadline, epoch, revision.
     pub(super) entry: Arc<str>,
     /// SQL that returns one row if the key is present. Parameters: key, current time.
     pub(super) has: Arc<str>,
     /// SQL that writes an entry that does not expire. Parameters: key, payload.
     pub(super) upsert: Arc<str>,
     /// SQL that writes an entry that expires, and returns its deadline.
-    /// Parameters: key, payload, time to live in milliseconds, current time.
+    /// Parameters: key, payload, time to live in milliseconds, current time, exact deadline or NULL.
     pub(super) upsert_ttl: Arc<str>,
     /// SQL that deletes an entry that has not expired. Parameters: key, current time.
     pub(super) delete: Arc<str>,
@@ -55,8 +56,7 @@ pub(super) struct Statements {
     /// SQL that lists the entries of a range in key order.
     ///
     /// Parameters: current time, start, maximum number of rows, maximum payload bytes, end.
-    /// Columns: key, payload (NULL if it is too long), payload length, deadline, and the number of rows
-    /// found before the limit on bytes was applied.
+    /// Columns: key, those of `entry`, and the number of rows found before the limit on bytes was applied.
     pub(super) list_entries: RangeStatement,
     /// SQL that lists the keys of a range in order.
     /// Parameters: current time, start, maximum number of rows, end.
@@ -64,6 +64,53 @@ pub(super) struct Statements {
     /// SQL that reads the entries of given keys, with the same columns as `list_entries`.
     /// Parameters: current time, array of keys, maximum number of rows, maximum payload bytes.
     pub(super) entries_by_keys: Arc<str>,
+    /// SQL of the writes to a table with versions.
+    pub(super) transaction: Option<TransactionStatements>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct TransactionStatements {
+    /// SQL that locks the counter.
+    pub(super) lock: Arc<str>,
+    /// SQL that reads the counter and rows. It locks the rows, so that a cleanup skips them.
+    ///
+    /// Parameters: current time, keys. Columns: epoch, last revision, current time, and the key, revision
+    /// and deadline of a row, which are NULL if there are no rows.
+    pub(super) read: Arc<str>,
+    /// SQL that makes all changes, and returns a row for each.
+    /// Parameters: revision, keys to delete, and the keys, payloads and deadlines to write.
+    pub(super) write: Arc<str>,
+}
+
+impl TransactionStatements {
+    fn new(names: &TableNames, payload_type: PayloadType, versions: &Versions) -> Self {
+        let TableNames { table, key, payload, expire } = names;
+        let Versions { column, counter, .. } = versions;
+        let (select_counter, revision) = (versions.select_counter(), versions.revision_sql());
+        let rows = format!("FROM {table} WHERE {key} = ANY (CAST($2 AS text[]))");
+        let read = format!(
+            "SELECT counter.*, ({}), found.* FROM ({select_counter}) AS counter LEFT JOIN \
+             (SELECT CAST({key} AS text), {revision}, {expire} {rows} FOR UPDATE) AS found ON true",
+            select_now()
+        );
+        let write = format!(
+            "WITH counted AS (UPDATE {counter} SET revision = CAST($1 AS bigint) WHERE id = 1 RETURNING 1), \
+             deleted AS (DELETE {rows} RETURNING 1), \
+             written AS (INSERT INTO {table} ({key}, {payload}, {expire}, {column}) \
+                 SELECT put.key, {}, put.deadline, CAST($1 AS bigint) \
+                 FROM unnest(CAST($3 AS text[]), CAST($4 AS bytea[]), CAST($5 AS bigint[])) \
+                 AS put (key, payload, deadline) \
+                 ON CONFLICT ({key}) DO UPDATE SET {payload} = excluded.{payload}, \
+                 {expire} = excluded.{expire}, {column} = excluded.{column} RETURNING 1) \
+             TABLE counted UNION ALL TABLE deleted UNION ALL TABLE written",
+            payload_type.write_sql("put.payload")
+        );
+        Self {
+            lock: format!("{select_counter} FOR UPDATE").into(),
+            read: read.into(),
+            write: write.into(),
+        }
+    }
 }
 
 /// SQL of a statement over a key range, in one variant with an end parameter and one without.
@@ -91,8 +138,13 @@ impl RangeStatement {
 }
 
 impl Statements {
-    pub(super) fn new(names: &TableNames, payload_type: PayloadType) -> Self {
+    pub(super) fn new(
+        names: &TableNames,
+        payload_type: PayloadType,
+        versions: Option<&Versions>,
+    ) -> Self {
         let TableNames { table, key, payload, expire } = names;
+        let version = version_columns(versions);
 
         // Statements that find one row take the key as $1 and the current time as $2.
         let now = now_ms("$2");
@@ -106,8 +158,13 @@ impl Statements {
             format!("CASE WHEN {size} <= {PAYLOAD_BYTES_MAX} THEN {read_payload} END");
 
         // An upsert with a time to live takes the milliseconds as $3 and the current time as $4.
-        let deadline = format!("CAST($3 AS bigint) + {}", now_ms("$4"));
-        let new_payload = payload_type.parameter_sql();
+        // An exact deadline, $5, has the bounds of `Ttl::until`.
+        let now = now_ms("$4");
+        let deadline = format!(
+            "CASE WHEN CAST($5 AS bigint) IS NULL THEN CAST($3 AS bigint) + {now} \
+             ELSE least(greatest(CAST($5 AS bigint), {now} + 1), {now} + {TTL_MS_MAX}) END"
+        );
+        let new_payload = payload_type.write_sql("CAST($2 AS bytea)");
         let upsert = |deadline: &str| {
             format!(
                 "INSERT INTO {table} ({key}, {payload}, {expire}) \
@@ -116,10 +173,13 @@ impl Statements {
             )
         };
 
-        let entries_where = |condition: &str| select_entries(names, payload_type, condition);
+        let entries_where =
+            |condition: &str| select_entries(names, payload_type, &version, condition);
         let keys_where = |condition: &str| select_keys(names, condition);
         Self {
-            entry: format!("SELECT {payload_if_small}, {size}, {expire} {live_row}").into(),
+            transaction: versions.map(|it| TransactionStatements::new(names, payload_type, it)),
+            entry: format!("SELECT {payload_if_small}, {size}, {expire}, {version} {live_row}")
+                .into(),
             has: format!("SELECT 1 {live_row}").into(),
             upsert: upsert("NULL").into(),
             upsert_ttl: format!("{} RETURNING {expire}", upsert(&deadline)).into(),
@@ -167,7 +227,12 @@ pub(super) fn select_now() -> String {
 }
 
 /// Returns the SQL that lists entries up to a maximum number of rows and of payload bytes.
-fn select_entries(names: &TableNames, payload_type: PayloadType, condition: &str) -> String {
+fn select_entries(
+    names: &TableNames,
+    payload_type: PayloadType,
+    version: &str,
+    condition: &str,
+) -> String {
     let TableNames { table, key, expire, .. } = names;
     let payload = payload_type.read_sql(names);
     let size = payload_type.size_sql(names);
@@ -176,7 +241,7 @@ fn select_entries(names: &TableNames, payload_type: PayloadType, condition: &str
     // Select the first $3 rows in key order.
     let page = format!(
         "SELECT CAST({key} AS text) AS found_key, {payload} AS found_payload, {size} AS found_size, \
-         {expire} AS found_deadline FROM {table} WHERE {is_listed} \
+         {expire} AS found_deadline, {version} FROM {table} WHERE {is_listed} \
          ORDER BY {key} {BYTEWISE} LIMIT CAST($3 AS bigint)"
     );
     // Add to each row the number of rows, and the total payload size of the preceding rows.
@@ -188,7 +253,8 @@ fn select_entries(names: &TableNames, payload_type: PayloadType, condition: &str
     // Stop after $4 payload bytes, and replace an oversized payload by NULL.
     format!(
         "SELECT found_key, CASE WHEN found_size <= {PAYLOAD_BYTES_MAX} THEN found_payload END, \
-         found_size, found_deadline, found_rows FROM ({measured}) AS measured \
+         found_size, found_deadline, found_epoch, found_revision, found_rows \
+         FROM ({measured}) AS measured \
          WHERE bytes_before < CAST($4 AS bigint) ORDER BY found_key {BYTEWISE}"
     )
 }
@@ -207,13 +273,14 @@ impl PayloadType {
         format!("octet_length({})", self.read_sql(names))
     }
 
-    /// Returns the SQL that casts an upsert's payload (`$2`) to the type of the payload column.
-    const fn parameter_sql(self) -> &'static str {
+    /// Returns the SQL that converts the bytes of a payload to the type of the payload column.
+    fn write_sql(self, bytes: &str) -> String {
+        let text = format!("convert_from({bytes}, 'UTF8')");
         match self {
-            Self::Bytes => "CAST($2 AS bytea)",
-            Self::Text => "CAST($2 AS text)",
-            Self::Json => "CAST(CAST($2 AS text) AS json)",
-            Self::Jsonb => "CAST(CAST($2 AS text) AS jsonb)",
+            Self::Bytes => bytes.to_owned(),
+            Self::Text => text,
+            Self::Json => format!("CAST({text} AS json)"),
+            Self::Jsonb => format!("CAST({text} AS jsonb)"),
         }
     }
 }

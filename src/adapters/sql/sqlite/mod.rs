@@ -22,9 +22,11 @@ mod open_files;
 mod reader;
 mod readers;
 mod statements;
+mod transaction;
 mod writer;
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -39,6 +41,7 @@ use self::readers::{Readers, run_blocking};
 use self::statements::TableInfo;
 use self::writer::{CleanupGuard, Job, Request, Write, Written};
 use super::schema::{Dialect, KeyLimit, TableNames, is_schema_mismatch};
+use super::versions::{Decision, Transaction, Versions};
 use super::{TableOptions, payload};
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
@@ -176,6 +179,7 @@ impl SqliteDatabase {
     pub(super) async fn open_table(
         self: &Arc<Self>,
         options: &TableOptions,
+        versions: Option<&Versions>,
     ) -> Result<SqliteTable> {
         let TableOptions { names, cleanup_interval, create_table, clock } = options;
         names.check()?;
@@ -183,15 +187,17 @@ impl SqliteDatabase {
         if !create_table {
             self.opener().check_file_exists()?;
         }
-        let key_limit = match self.check_table(names).await? {
+        let key_limit = match self.check_table(names, versions).await? {
             Some(key_limit) => key_limit,
             None if *create_table => {
-                self.create(names.ddl(Dialect::Sqlite)).await?;
-                self.check_table(names).await?.ok_or_else(|| self.missing_table(names))?
+                self.create(names.ddl_with(Dialect::Sqlite, versions)).await?;
+                self.check_table(names, versions)
+                    .await?
+                    .ok_or_else(|| self.missing_table(names, versions))?
             }
-            None => return Err(self.missing_table(names)),
+            None => return Err(self.missing_table(names, versions)),
         };
-        let info = Arc::new(TableInfo::new(names.clone(), key_limit, clock.clone()));
+        let info = Arc::new(TableInfo::new(names.clone(), versions, key_limit, clock.clone()));
 
         // The writer deletes expired rows for as long as the table holds this guard.
         let guard = Arc::new(CleanupGuard);
@@ -203,18 +209,35 @@ impl SqliteDatabase {
                 guard: Arc::downgrade(&guard),
             })?;
         }
-        Ok(SqliteTable { database: Arc::clone(self), info, cleanup_guard: Mutex::new(Some(guard)) })
+        Ok(SqliteTable {
+            database: Arc::clone(self),
+            info,
+            versions: versions.cloned(),
+            has_written: AtomicBool::new(false),
+            cleanup_guard: Mutex::new(Some(guard)),
+        })
     }
 
     /// Checks that a store can use a table. Returns the maximum key length, or None if the table is missing.
-    async fn check_table(&self, names: &TableNames) -> Result<Option<KeyLimit>> {
+    async fn check_table(
+        &self,
+        names: &TableNames,
+        versions: Option<&Versions>,
+    ) -> Result<Option<KeyLimit>> {
         if self.opener().is_file_missing() {
             return Ok(None);
         }
         let owned_names = names.clone();
         let read = move |connection: &_| describe::describe(connection, &owned_names);
-        let description = self.readers.read_blocking(read).await?;
-        description.map(|description| names.check_table(&description)).transpose()
+        let Some(description) = self.readers.read_blocking(read).await? else { return Ok(None) };
+        let key_limit = names.check_table_with(&description, versions)?;
+        if let Some(versions) = versions {
+            let select = versions.select_counter();
+            let has_row =
+                move |connection: &Connection| Ok(connection.prepare(&select)?.exists(())?);
+            versions.check_counter(self.readers.read_blocking(has_row).await, Dialect::Sqlite)?;
+        }
+        Ok(Some(key_limit))
     }
 
     /// Runs the SQL that creates a table, and creates a missing database file.
@@ -255,8 +278,8 @@ impl SqliteDatabase {
         self.readers.opener()
     }
 
-    fn missing_table(&self, names: &TableNames) -> Error {
-        names.missing_table(Dialect::Sqlite, &self.opener().name())
+    fn missing_table(&self, names: &TableNames, versions: Option<&Versions>) -> Error {
+        names.missing_table_with(Dialect::Sqlite, &self.opener().name(), versions)
     }
 
     /// Returns the error for a write whose result is unknown because the writer thread has ended.
@@ -271,6 +294,8 @@ impl SqliteDatabase {
 pub struct SqliteTable {
     database: Arc<SqliteDatabase>,
     info: Arc<TableInfo>,
+    pub(super) versions: Option<Versions>,
+    has_written: AtomicBool,
     /// Guard that keeps the periodic deletion of expired rows running, or None after a stop.
     cleanup_guard: Mutex<Option<Arc<CleanupGuard>>>,
 }
@@ -284,8 +309,9 @@ impl SqliteTable {
         self.read(key, reader::entry).await
     }
 
-    pub(super) async fn has(&self, key: &Key) -> Result<bool> {
-        self.read(key, reader::has).await
+    pub(super) async fn has(&self, key: &Key, time: Option<UnixMillis>) -> Result<bool> {
+        self.read(key, move |connection, table, key| reader::has(connection, table, key, time))
+            .await
     }
 
     pub(super) async fn upsert(
@@ -298,22 +324,42 @@ impl SqliteTable {
         self.check_key(key)?;
         let table = Arc::clone(&self.info);
         let write = writer::upsert(table, key.clone(), payload::encode_shaped(value, shape)?, ttl);
-        let written = self.database.write(write).await;
-        Ok(self.explain_schema_change(written).await?.deadline)
+        Ok(self.write(write).await?.deadline)
     }
 
     pub(super) async fn delete(&self, key: &Key) -> Result<bool> {
         self.check_key(key)?;
         let write = writer::delete(Arc::clone(&self.info), key.clone());
-        let written = self.database.write(write).await;
-        Ok(self.explain_schema_change(written).await?.was_deleted)
+        Ok(self.write(write).await?.was_deleted)
     }
 
-    pub(super) async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
+    pub(super) async fn transact(&self, transaction: Arc<Transaction>) -> Result<Decision> {
+        let payloads = transaction.payloads(
+            |key| self.check_key(key),
+            |value, shape| payload::encode_shaped(value, shape).map(jsonb::pad_if_ambiguous),
+        )?;
+        let write = transaction::write(Arc::clone(&self.info), transaction, payloads);
+        Ok(self.write(write).await?.decision.expect("a transaction has a decision"))
+    }
+
+    async fn write(&self, write: Write) -> Result<Written> {
+        // A short program ends before its first interval does.
+        if !self.has_written.swap(true, Ordering::Relaxed) {
+            self.database.send_to_writer(Request::CleanUpNow(Arc::clone(&self.info)))?;
+        }
+        self.explain_schema_change(self.database.write(write).await).await
+    }
+
+    pub(super) async fn list(
+        &self,
+        query: &ListQuery,
+        rights: &Rights,
+        time: Option<UnixMillis>,
+    ) -> Result<Read<Page>> {
         let table = Arc::clone(&self.info);
         let query = query.clone();
         let rights = rights.clone();
-        let read = move |connection: &_| reader::list(connection, &table, &query, &rights);
+        let read = move |connection: &_| reader::list(connection, &table, &query, &rights, time);
         self.explain_schema_change(self.database.readers.read_blocking(read).await).await
     }
 
@@ -325,7 +371,7 @@ impl SqliteTable {
     async fn read<T: Send + 'static>(
         &self,
         key: &Key,
-        read: fn(&Connection, &TableInfo, &Key) -> Result<T, Failure>,
+        read: impl Fn(&Connection, &TableInfo, &Key) -> Result<T, Failure> + Send + Sync + 'static,
     ) -> Result<T> {
         self.check_key(key)?;
         let table = Arc::clone(&self.info);
@@ -344,10 +390,10 @@ impl SqliteTable {
             Err(error) if is_schema_mismatch(&error) => error,
             result => return result,
         };
-        match self.database.check_table(&self.info.names).await {
+        match self.database.check_table(&self.info.names, self.versions.as_ref()).await {
             // The table is still usable, so there is no better explanation.
             Ok(Some(_)) => Err(error),
-            Ok(None) => Err(self.database.missing_table(&self.info.names)),
+            Ok(None) => Err(self.database.missing_table(&self.info.names, self.versions.as_ref())),
             Err(reason) => Err(reason),
         }
     }

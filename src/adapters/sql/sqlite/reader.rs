@@ -3,14 +3,15 @@
 //! Each read is one statement on one connection. Other programs may have written the rows, so payloads
 //! can have any storage class, deadlines can be floats, and keys can be invalid.
 
-use rusqlite::Connection;
 use rusqlite::types::{Type, Value as SqlValue, ValueRef};
+use rusqlite::{Connection, Row};
 
 use super::failure::Failure;
 use super::jsonb;
 use super::statements::TableInfo;
 use crate::adapters::sql::range::KeyRange;
-use crate::adapters::sql::{payload, row};
+use crate::adapters::sql::versions::to_version;
+use crate::adapters::sql::{from_bigint, payload, row};
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read};
@@ -26,18 +27,32 @@ pub(super) fn entry(
 ) -> Result<Option<(Entry, Shape)>, Failure> {
     let mut statement = connection.prepare_cached(&table.statements.entry)?;
     let mut rows = statement.query((key.as_str(), table.clock.time_override_ms()))?;
-    let Some(row) = rows.next()? else {
-        return Ok(None);
-    };
-    let value = to_value(connection, row.get_ref(0)?);
-    let deadline = to_deadline(row.get_ref(1)?);
-    Ok(Some(row::to_entry(&table.names, key.clone(), value, deadline)?))
+    rows.next()?.map(|row| entry_at(connection, table, key.clone(), row, 0)).transpose()
+}
+
+/// Builds an entry from the columns that start at `index`: payload, deadline, epoch and revision.
+fn entry_at(
+    connection: &Connection,
+    table: &TableInfo,
+    key: Key,
+    row: &Row<'_>,
+    index: usize,
+) -> Result<(Entry, Shape), Failure> {
+    let value = to_value(connection, row.get_ref(index)?);
+    let deadline = to_deadline(row.get_ref(index + 1)?);
+    let version = to_version(row.get(index + 2)?, row.get(index + 3)?)?;
+    Ok(row::to_entry(&table.names, key, value, deadline, version)?)
 }
 
 /// Returns true if the key is present and has not expired.
-pub(super) fn has(connection: &Connection, table: &TableInfo, key: &Key) -> Result<bool, Failure> {
+pub(super) fn has(
+    connection: &Connection,
+    table: &TableInfo,
+    key: &Key,
+    time: Option<UnixMillis>,
+) -> Result<bool, Failure> {
     let mut statement = connection.prepare_cached(&table.statements.has)?;
-    Ok(statement.exists((key.as_str(), table.clock.time_override_ms()))?)
+    Ok(statement.exists((key.as_str(), table.clock.at(time).time_override_ms()))?)
 }
 
 /// Returns one page of entries. Skips rows with invalid keys, and entries that the caller may not read.
@@ -46,6 +61,7 @@ pub(super) fn list(
     table: &TableInfo,
     query: &ListQuery,
     rights: &Rights,
+    time: Option<UnixMillis>,
 ) -> Result<Read<Page>, Failure> {
     let mut page = Read::<Page>::default();
     let Some(range) = KeyRange::for_query(query) else {
@@ -55,7 +71,7 @@ pub(super) fn list(
     // SQLite sorts every text before every BLOB, so an empty BLOB is above all keys.
     let end = range.end.map_or(SqlValue::Blob(Vec::new()), SqlValue::Text);
     let mut statement = connection.prepare_cached(&table.statements.list)?;
-    let mut rows = statement.query((table.clock.time_override_ms(), start, end))?;
+    let mut rows = statement.query((table.clock.at(time).time_override_ms(), start, end))?;
     let mut bytes = 0;
     while let Some(row) = rows.next()? {
         let key = to_key(table, row.get_ref(0)?).filter(|key| rights.may_read(key.as_str()));
@@ -66,9 +82,7 @@ pub(super) fn list(
             page.found.has_more = true;
             break;
         }
-        let value = to_value(connection, row.get_ref(1)?);
-        let deadline = to_deadline(row.get_ref(2)?);
-        let entry = row::to_entry(&table.names, key, value, deadline)?;
+        let entry = entry_at(connection, table, key, row, 1)?;
         bytes += row::add_to_page(&table.names, &mut page, entry)?;
     }
     Ok(page)
@@ -96,7 +110,7 @@ fn to_value(connection: &Connection, payload: ValueRef<'_>) -> Result<(Value, Sh
 pub(super) fn to_deadline(deadline: ValueRef<'_>) -> Result<Option<UnixMillis>> {
     match deadline {
         ValueRef::Null => Ok(None),
-        ValueRef::Integer(ms) => Ok(Some(UnixMillis(u64::try_from(ms).unwrap_or(0)))),
+        ValueRef::Integer(ms) => Ok(Some(from_bigint(ms))),
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,

@@ -9,6 +9,8 @@
 
 use crate::adapters::sql::SqlClock;
 use crate::adapters::sql::schema::{KeyLimit, TableNames};
+use crate::adapters::sql::versions::{Versions, version_columns};
+use crate::core::types::limits::TTL_MS_MAX;
 
 /// Names, SQL statements and limits of an open table.
 #[derive(Debug)]
@@ -20,8 +22,13 @@ pub(super) struct TableInfo {
 }
 
 impl TableInfo {
-    pub(super) fn new(names: TableNames, key_limit: KeyLimit, clock: SqlClock) -> Self {
-        let statements = Statements::new(&names);
+    pub(super) fn new(
+        names: TableNames,
+        versions: Option<&Versions>,
+        key_limit: KeyLimit,
+        clock: SqlClock,
+    ) -> Self {
+        let statements = Statements::new(&names, versions);
         Self { names, statements, key_limit, clock }
     }
 }
@@ -29,27 +36,65 @@ impl TableInfo {
 /// SQL texts of the statements. Each connection prepares a text once and caches the result.
 #[derive(Debug)]
 pub(super) struct Statements {
-    /// SQL that reads an entry. Parameters: key, current time. Columns: payload, deadline.
+    /// SQL that reads an entry. Parameters: key, current time. Columns: payload, deadline, epoch, revision.
     pub(super) entry: String,
     /// SQL that returns one row if the key is present. Parameters: key, current time.
     pub(super) has: String,
     /// SQL that writes an entry that does not expire. Parameters: key, payload.
     pub(super) upsert: String,
     /// SQL that writes an entry that expires, and returns its deadline.
-    /// Parameters: key, payload, time to live in milliseconds, current time.
+    /// Parameters: key, payload, time to live in milliseconds, current time, exact deadline or NULL.
     pub(super) upsert_ttl: String,
     /// SQL that deletes an entry that has not expired. Parameters: key, current time.
     pub(super) delete: String,
     /// SQL that deletes expired rows. Parameters: current time, maximum number of rows.
     pub(super) delete_expired: String,
     /// SQL that lists the entries of a range in key order. The range contains its start, but not its end.
-    /// Parameters: current time, start, end. Columns: key, payload, deadline.
+    /// Parameters: current time, start, end. Columns: key, and those of `entry`.
     pub(super) list: String,
+    /// SQL of the writes to a table with versions.
+    pub(super) transaction: Option<TransactionStatements>,
+}
+
+#[derive(Debug)]
+pub(super) struct TransactionStatements {
+    /// Parameter: current time. Columns: epoch, last revision, current time.
+    pub(super) read_counter: String,
+    /// Parameter: key. Columns: revision, deadline.
+    pub(super) read_row: String,
+    /// Parameter: revision.
+    pub(super) set_counter: String,
+    /// Parameter: key.
+    pub(super) delete: String,
+    /// Parameters: key, payload, deadline, revision.
+    pub(super) upsert: String,
+}
+
+impl TransactionStatements {
+    fn new(TableNames { table, key, payload, expire }: &TableNames, versions: &Versions) -> Self {
+        let Versions { column, counter, .. } = versions;
+        let row = format!("FROM {table} WHERE {key} = ?1 {BYTEWISE}");
+        Self {
+            read_counter: format!(
+                "SELECT *, {} FROM ({})",
+                now_ms("?1"),
+                versions.select_counter()
+            ),
+            read_row: format!("SELECT {}, {expire} {row}", versions.revision_sql()),
+            set_counter: format!("UPDATE {counter} SET revision = ?1 WHERE id = 1"),
+            delete: format!("DELETE {row}"),
+            upsert: format!(
+                "INSERT INTO {table} ({key}, {payload}, {expire}, {column}) VALUES (?1, ?2, ?3, ?4) \
+                 ON CONFLICT ({key}) DO UPDATE SET {payload} = ?2, {expire} = ?3, {column} = ?4"
+            ),
+        }
+    }
 }
 
 impl Statements {
-    pub(super) fn new(names: &TableNames) -> Self {
+    pub(super) fn new(names: &TableNames, versions: Option<&Versions>) -> Self {
         let TableNames { table, key, payload, expire } = names;
+        let version = version_columns(versions);
         let is_live = |now: String| format!("({expire} IS NULL OR {expire} > {now})");
 
         // Statements that find one row take the key as ?1 and the current time as ?2.
@@ -57,7 +102,9 @@ impl Statements {
             format!("FROM {table} WHERE {key} = ?1 {BYTEWISE} AND {}", is_live(now_ms("?2")));
 
         // An upsert with a time to live takes the milliseconds as ?3 and the current time as ?4.
-        let deadline = format!("{} + ?3", now_ms("?4"));
+        // An exact deadline, ?5, has the bounds of `Ttl::until`.
+        let now = now_ms("?4");
+        let deadline = format!("{now} + coalesce(min(max(?5 - {now}, 1), {TTL_MS_MAX}), ?3)");
         let upsert = |deadline: &str| {
             format!(
                 "INSERT INTO {table} ({key}, {payload}, {expire}) VALUES (?1, ?2, {deadline}) \
@@ -70,7 +117,8 @@ impl Statements {
         let is_expired = format!("{expire} <= {}", now_ms("?1"));
         let is_listed = is_live(now_ms("?1"));
         Self {
-            entry: format!("SELECT {payload}, {expire} {live_row}"),
+            transaction: versions.map(|versions| TransactionStatements::new(names, versions)),
+            entry: format!("SELECT {payload}, {expire}, {version} {live_row}"),
             has: format!("SELECT 1 {live_row}"),
             upsert: upsert("NULL"),
             upsert_ttl: format!("{} RETURNING {expire}", upsert(&deadline)),
@@ -80,7 +128,7 @@ impl Statements {
                  WHERE {is_expired} AND {key} IS NOT NULL LIMIT ?2)"
             ),
             list: format!(
-                "SELECT {key}, {payload}, {expire} FROM {table} \
+                "SELECT {key}, {payload}, {expire}, {version} FROM {table} \
                  WHERE {key} >= ?2 {BYTEWISE} AND {key} < ?3 {BYTEWISE} AND {is_listed} \
                  ORDER BY {key} {BYTEWISE}"
             ),
@@ -119,7 +167,7 @@ mod tests {
         connection
             .execute_batch(&names.ddl(crate::adapters::sql::schema::Dialect::Sqlite))
             .expect("valid");
-        let statements = Statements::new(&names);
+        let statements = Statements::new(&names, None);
         let by_key = "INDEX sqlite_autoindex_kv_store_1 (key";
         let by_deadline = "INDEX idx_kv_store_expires_at (expires_at<?)";
         for (statement, expected_steps) in [

@@ -32,6 +32,8 @@ use super::reader::to_deadline;
 use super::readers::Readers;
 use super::statements::TableInfo;
 use crate::adapters::fork::{self, Slot};
+use crate::adapters::sql::to_bigint;
+use crate::adapters::sql::versions::Decision;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Key, Ttl};
 use crate::core::types::error::{Error, Outcome, Result};
@@ -41,12 +43,14 @@ use crate::core::types::limits::{REMOVALS_MAX, SQLITE_WRITES_MAX};
 pub(super) type Write = Box<dyn Fn(&Connection) -> Result<Written, Failure> + Send>;
 
 /// Result of a committed write.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Written {
     /// Time at which the new entry expires, or None if it does not expire.
     pub(super) deadline: Option<UnixMillis>,
     /// True if the write has deleted an entry.
     pub(super) was_deleted: bool,
+    /// Result of a transaction on a table with versions.
+    pub(super) decision: Option<Decision>,
 }
 
 /// Queued write, with the channel for its result.
@@ -65,6 +69,8 @@ pub(super) enum Request {
     Create { ddl: String, reply: oneshot::Sender<Result<()>> },
     /// Delete the expired rows of a table at an interval, until the table drops its guard.
     Cleanup { table: Arc<TableInfo>, interval: Duration, guard: Weak<CleanupGuard> },
+    /// Start the next cleanup of a table now, if the table has cleanups.
+    CleanUpNow(Arc<TableInfo>),
 }
 
 /// Keeps the periodic deletion of a table's expired rows running until it is dropped.
@@ -124,6 +130,13 @@ impl Writer {
                 Ok(Request::Cleanup { table, interval, guard }) => {
                     let due = instant_after(interval);
                     self.cleanups.push(Cleanup { table, interval, due, guard });
+                }
+                Ok(Request::CleanUpNow(table)) => {
+                    for cleanup in
+                        self.cleanups.iter_mut().filter(|it| Arc::ptr_eq(&it.table, &table))
+                    {
+                        cleanup.due = Instant::now();
+                    }
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -346,11 +359,11 @@ fn transaction<T>(
     Err(failure)
 }
 
-fn is_in_transaction(connection: &Connection) -> bool {
+pub(super) fn is_in_transaction(connection: &Connection) -> bool {
     !connection.is_autocommit()
 }
 
-fn execute(connection: &Connection, statement: &str) -> Result<(), Failure> {
+pub(super) fn execute(connection: &Connection, statement: &str) -> Result<(), Failure> {
     connection.prepare_cached(statement)?.execute(())?;
     Ok(())
 }
@@ -388,10 +401,11 @@ pub(super) fn upsert(table: Arc<TableInfo>, key: Key, payload: Vec<u8>, ttl: Opt
         };
         let ttl_ms = i64::try_from(ttl.as_ms()).expect("a ttl is at most 100 years");
         let mut statement = connection.prepare_cached(&table.statements.upsert_ttl)?;
-        let parameters = (key.as_str(), &payload, ttl_ms, table.clock.time_override_ms());
+        let now = table.clock.time_override_ms();
+        let parameters = (key.as_str(), &payload, ttl_ms, now, ttl.deadline().map(to_bigint));
         let deadline =
             statement.query_row(parameters, |row| Ok(to_deadline(row.get_ref(0)?)))??;
-        Ok(Written { deadline, was_deleted: false })
+        Ok(Written { deadline, ..Written::default() })
     })
 }
 
@@ -400,7 +414,7 @@ pub(super) fn delete(table: Arc<TableInfo>, key: Key) -> Write {
     Box::new(move |connection| {
         let mut statement = connection.prepare_cached(&table.statements.delete)?;
         let deleted = statement.execute((key.as_str(), table.clock.time_override_ms()))?;
-        Ok(Written { deadline: None, was_deleted: deleted > 0 })
+        Ok(Written { was_deleted: deleted > 0, ..Written::default() })
     })
 }
 

@@ -61,6 +61,8 @@ impl LockOptions {
     }
 
     /// Sets the `raft.clock_bound` of the cluster, for a client whose configuration lacks it.
+    ///
+    /// In an SQL store, it is the largest step forward of the database's clock, by default 0.
     pub const fn clock_bound(mut self, clock_bound: Duration) -> Self {
         self.clock_bound = Some(clock_bound);
         self
@@ -91,7 +93,7 @@ impl StoreHandle {
     /// # Errors
     /// - At the end of [`LockOptions::wait`]: `ALREADY_EXISTS` if someone else has the key, or else
     ///   the last error of the store.
-    /// - `INVALID` if the store lacks conditional writes or watches, if the TTL is out of range, or
+    /// - `INVALID` if the store lacks conditional writes, if the TTL is out of range, or
     ///   outside a tokio runtime.
     /// - `PERMISSION_DENIED` without `store.key.get`, `store.key.set` and `store.key.delete`.
     pub async fn lock(&self, key: &str, options: LockOptions) -> Result<Lock> {
@@ -104,7 +106,10 @@ impl StoreHandle {
             let (store, key) = self.for_lock(key)?;
             let context = &self.lock_context;
             let mut early = options.time_to_stop;
-            if self.backend() != Backend::Memory {
+            if self.backend() == Backend::Sql {
+                // One clock decides, until a server with another clock takes over.
+                early = early.saturating_add(options.clock_bound.unwrap_or_default());
+            } else if self.backend() != Backend::Memory {
                 let clock_bound = options.clock_bound.unwrap_or(context.clock_bound);
                 early = early.saturating_add(clock_bound).saturating_add(context.election_timeout);
                 early = early.saturating_add(Duration::from_millis(RAFT_LAG_TOLERANCE_MS));

@@ -1,4 +1,4 @@
-//! The task of a lock: it makes the calls that the holder asks for, and watches the key.
+//! The task of a lock: it makes the calls that the holder asks for, and watches or polls the key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
 use crate::core::types::value::Value;
 use crate::stores::store::{Backend, RawWallClock, ResolvedWrite, StoreHandle, WatchQuery};
 
-/// Time between the end of a watch and the start of the next one.
+/// Time between the end of a watch and the start of the next one, or between two polls.
 const WATCH_PAUSE: Duration = Duration::from_millis(250);
 
 struct Task {
@@ -134,6 +134,8 @@ impl Task {
     }
 
     /// Passes the changes of the key to the holder, and replaces each watch that ends.
+    ///
+    /// In a store without watches, it makes the holder read the key after each pause.
     async fn watch_key(&self) {
         // The first attempt needs no watch, and must not wait for one.
         let has_tried = self.shared.wait_for(|state, now_ms| {
@@ -147,7 +149,7 @@ impl Task {
         let hint = |hint| self.shared.update(|state, _| state.holder.hint(hint));
         loop {
             let watch = self.store.watch(&query).await;
-            if watch.as_ref().is_err_and(has_lost_folder) {
+            if !self.store.has_watches() || watch.as_ref().is_err_and(has_lost_folder) {
                 hint(Hint::MayBeGone);
             }
             if let Ok(mut watch) = watch {

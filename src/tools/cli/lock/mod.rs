@@ -25,7 +25,7 @@ use super::open_store::OpenStore;
 use super::verbs::{text_of, warn_if_key_ends_with_cr};
 use super::{Exit, output};
 use crate::core::types::error::{Error, ErrorKind};
-use crate::stores::store::{Backend, Lock, LockOptions};
+use crate::stores::store::{Lock, LockOptions};
 use job::Signals;
 
 /// Environment variable in which the command gets the fencing token.
@@ -40,7 +40,7 @@ const TIME_TO_CLEAN_UP: Duration = Duration::from_secs(2);
 /// Runs `plimsoll lock`.
 pub async fn lock(args: LockArgs) -> Result<Exit, Error> {
     let Target::Store(id) = &args.store else {
-        return Err(Error::invalid("lock needs a store.kv.raft; a namespace of KV has no locks"));
+        return Err(Error::invalid("lock needs a store; a namespace of KV has no locks"));
     };
     let mut signals = Signals::catch()
         .map_err(|error| Error::unavailable(format!("signals can't be caught: {error}")))?;
@@ -67,15 +67,9 @@ pub async fn lock(args: LockArgs) -> Result<Exit, Error> {
 
 /// Waits for the lock, or until a signal arrives.
 async fn acquire(args: &LockArgs, opened: &OpenStore, signals: &mut Signals) -> Result<Lock, Exit> {
-    let backend = opened.store.backend();
-    if backend != Backend::KvRaft {
-        let problem = match backend {
-            Backend::Memory => {
-                "is in the memory of this command, so it would lock out nobody".into()
-            }
-            _ => format!("is a {backend} store, which has no locks"),
-        };
+    if opened.is_in_memory() {
         let id = opened.store.id();
+        let problem = "is in the memory of this command, so it would lock out nobody";
         return Err(Error::invalid(format!("{id} {problem}; use a store.kv.raft")).into());
     }
     let key = args.key()?;
