@@ -17,7 +17,7 @@ use crate::stores::store::{SqlOptions, SqlStore};
 pub struct SqlStoreEntry {
     pub(super) database: Reference,
     pub(super) options: SqlOptions,
-    versions: Option<Versions>,
+    versions: Option<Box<Versions>>,
 }
 
 impl SqlStoreEntry {
@@ -35,7 +35,7 @@ impl SqlStoreEntry {
 
     /// Returns the store, whose table is not open yet.
     pub(crate) fn store_in(&self, database: Database) -> SqlStore {
-        SqlStore::new(database, self.options.clone(), self.versions.clone())
+        SqlStore::new(database, self.options.clone(), self.versions.as_deref().cloned())
     }
 }
 
@@ -46,7 +46,7 @@ pub(super) fn read_store(fields: &mut Fields<'_>) -> Option<SqlStoreEntry> {
     let names = read_names(fields);
     let versions = fields.optional("version_column_name", |value| {
         let column = Identifier::new(value.text()?)?;
-        names.as_ref().map(|names| Versions::new(names, column)).transpose()
+        names.as_ref().map(|names| Versions::new(names, column).map(Box::new)).transpose()
     });
     let cleanup_interval = fields.optional("cleanup_interval", |value| value.interval()).flatten();
     let create_table = fields.optional("create_table", |value| value.boolean());
