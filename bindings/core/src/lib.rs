@@ -6,6 +6,7 @@ mod watch;
 
 use std::mem;
 use std::path::{Path, absolute};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use plimsoll::config::LoadOptions;
@@ -49,10 +50,26 @@ pub fn load_config(path: Option<&Path>) -> Result<Config> {
 pub fn open(config: Config) -> Result<Engine> {
     #[cfg(sqlite_locks)]
     plimsoll_separate_sqlite_locks();
+    track_process();
     let engine = blocking::Plimsoll::open(config)?;
     let runtime = engine.wait(async { Handle::current() });
     let object = engine.engine().clone();
     Ok(Owned { parts: Some((object, Thread { runtime, engine })), process: std::process::id() })
+}
+
+/// Id of this process, once it has opened an engine. Asking the system would take a third of a read.
+static PROCESS: AtomicU32 = AtomicU32::new(0);
+
+#[expect(unsafe_code)]
+fn track_process() {
+    extern "C" fn update() {
+        PROCESS.store(std::process::id(), Ordering::Relaxed);
+    }
+    if PROCESS.load(Ordering::Relaxed) == 0 {
+        // SAFETY: the handler takes no arguments and does not unwind. It may be registered twice.
+        unsafe { libc::pthread_atfork(None, None, Some(update)) };
+    }
+    update();
 }
 
 /// Object of an engine, such as a store or a lock, which only the process that opened it may use.
@@ -94,7 +111,7 @@ impl<T> Owned<T> {
     /// Returns true in a child of the process that opened the engine.
     #[must_use]
     pub fn is_inherited(&self) -> bool {
-        self.process != std::process::id()
+        self.process != PROCESS.load(Ordering::Relaxed)
     }
 
     fn parts(&self) -> Result<&(T, Thread)> {

@@ -231,8 +231,9 @@ impl ConnectionTask {
     async fn use_connection(&mut self, connection: Connection) -> Result<(), ClientDropped> {
         let Connection { mut sender, mut receiver, .. } = connection;
         let connected_at = Instant::now();
-        let mut last_received = connected_at;
-        let mut next_keepalive_at = connected_at + KEEPALIVE_PERIOD;
+        let mut silence = pin!(sleep(SILENCE_MAX));
+        let mut keepalive = pin!(sleep(KEEPALIVE_PERIOD));
+        let mut expiry = pin!(sleep(IDLE_SLEEP));
 
         // Resend the requests that the previous connection left unanswered.
         self.unsent_requests = self.pending.ids().into();
@@ -249,11 +250,15 @@ impl ConnectionTask {
                 let Ok(()) = self.send_requests(&mut sender) else { return Ok(()) };
             }
 
+            // A new or earlier timer is expensive, and one that fires too early does no harm.
             let next_timeout = self.next_timeout();
+            if next_timeout < expiry.deadline() || expiry.is_elapsed() {
+                expiry.as_mut().reset(next_timeout);
+            }
             let verdict = tokio::select! {
                 biased;
                 received = receiver.receive() => {
-                    last_received = Instant::now();
+                    silence.as_mut().reset(Instant::now() + SILENCE_MAX);
                     let Ok(Some(frame)) = received else { return Ok(()) };
                     self.handle_frame(frame)
                 }
@@ -265,13 +270,13 @@ impl ConnectionTask {
                     self.handle_message_batch(message.ok_or(ClientDropped)?);
                     ConnectionVerdict::Keep
                 }
-                () = sleep_until(next_timeout) => self.expire_requests(),
-                () = sleep_until(next_keepalive_at) => {
-                    next_keepalive_at = Instant::now() + KEEPALIVE_PERIOD;
+                () = &mut expiry => self.expire_requests(),
+                () = &mut keepalive => {
+                    keepalive.as_mut().reset(Instant::now() + KEEPALIVE_PERIOD);
                     let Ok(()) = sender.push(&ClientFrame::Alive.encode()) else { return Ok(()) };
                     ConnectionVerdict::Keep
                 }
-                () = sleep_until(last_received + SILENCE_MAX) => {
+                () = &mut silence => {
                     crossed!(SILENCE_MAX, true);
                     ConnectionVerdict::SwitchNodeNow
                 }

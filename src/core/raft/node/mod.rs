@@ -48,7 +48,7 @@ use super::state::SnapshotState;
 use super::{ClusterId, Member, Now, RaftId};
 use crate::core::kv::{StateMachine, decode_command, encode_command};
 use crate::core::storage::Recovered;
-use crate::core::types::limits::{RAFT_REQUESTS_MAX, reaches};
+use crate::core::types::limits::{RAFT_MESSAGE_BYTES_MAX, RAFT_REQUESTS_MAX, limit, reaches};
 
 pub(super) use apply::decode_change;
 pub use disk_write::DiskWrite;
@@ -241,6 +241,14 @@ impl Node {
         };
 
         // Apply the committed entries first, because the election timeout depends on the voters.
+        // In small steps, the state machine reuses the memory of the entries that it has applied. Later,
+        // a committed membership change must be in the first step, because it holds back messages.
+        node.raw_node.raft.set_max_committed_size_per_ready(limit!(RAFT_MESSAGE_BYTES_MAX));
+        while node.can_process_ready() && !node.is_waiting_for_disk() {
+            node.process_ready(now);
+            node.trim_log();
+        }
+        node.raw_node.raft.set_max_committed_size_per_ready(u64::MAX);
         node.process_raft_output(now);
         node.randomize_election_timeout();
         Ok(node)

@@ -151,7 +151,7 @@ impl<'a, 'node> ClientConnection<'a, 'node> {
     ) {
         let mut closing = pin!(closing);
         // Returning closes the connection.
-        let mut last_received = Instant::now();
+        let mut silence = pin!(sleep_until(Instant::now() + SILENCE_TIMEOUT));
         loop {
             let received = tokio::select! {
                 biased;
@@ -167,7 +167,7 @@ impl<'a, 'node> ClientConnection<'a, 'node> {
                 () = &mut closing => return self.say_goodbye(receiver).await,
                 received = receiver.receive() => received,
                 // Even an idle client sends keepalives, so a silent client is gone.
-                () = sleep_until(last_received + SILENCE_TIMEOUT) => {
+                () = &mut silence => {
                     crossed!(SILENCE_TIMEOUT, true);
                     return;
                 }
@@ -181,7 +181,7 @@ impl<'a, 'node> ClientConnection<'a, 'node> {
 
             // If too many requests are running, `handle_frame` waits for a free slot. That wait
             // must not count as the client's silence, so we restart the timeout only now.
-            last_received = Instant::now();
+            silence.as_mut().reset(Instant::now() + SILENCE_TIMEOUT);
         }
     }
 
