@@ -42,8 +42,8 @@ pub struct Entry {
     #[prost(string, tag = "3")]
     pub version: ::prost::alloc::string::String,
     /// A number that grows with every write to the store, for use as a fencing token.
-    /// It is 0 in SQL stores and CRDT stores. A restart of a memory store, or the restore of an older
-    /// backup, sets it back.
+    /// It is 0 in CRDT stores, and in SQL stores without versions. A restart of a memory store, or the
+    /// restore of an older backup, sets it back.
     #[prost(uint64, tag = "4")]
     pub revision: u64,
     /// Expiry time in milliseconds since 1970. Absent if the entry never expires.
