@@ -188,12 +188,13 @@ fn other_storage_format_version_is_rejected_by_name() {
 }
 
 #[test]
-fn foreign_or_missing_storage_file_is_rejected_by_name() {
-    for (name, file) in [("photo.jpg", "photo.jpg"), ("log-1", "log-1"), ("lock", "lock")] {
+fn foreign_file_is_ignored_and_missing_file_is_rejected_by_name() {
+    let (_, expected) = Storage::open(example(), OPTIONS).unwrap();
+    for name in ["photo.jpg", "log-1", "lock"] {
         let mut disk = example();
         disk.write(name, 0, b"x").unwrap();
-        let error = Storage::open(disk, OPTIONS).unwrap_err();
-        assert_eq!(error, StorageError::Foreign { file: file.to_owned() });
+        assert_eq!(Storage::open(&mut disk, OPTIONS).unwrap().1, expected);
+        assert_eq!(disk.read(name).unwrap(), b"x"[..]);
     }
     let mut disk = example();
     disk.remove("log-0000000000000002").unwrap();

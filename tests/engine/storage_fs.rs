@@ -76,12 +76,13 @@ fn data_folder_has_one_writer_and_names_its_process() {
 }
 
 #[test]
-fn file_of_another_program_is_rejected_by_name() {
+fn folder_of_another_program_is_ignored() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::create_dir(folder.path().join("photos")).unwrap();
     let files = FsDisk::open(folder.path()).unwrap();
-    let error = Storage::open(files, runs::OPTIONS).unwrap_err();
-    assert_eq!(error, StorageError::Foreign { file: "photos".to_owned() });
+    assert!(plimsoll::storage_fs::is_unused(folder.path()));
+    Storage::open(files, runs::OPTIONS).unwrap();
+    assert!(folder.path().join("photos").is_dir());
 }
 
 /// Killing the process also releases its lock.

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::{LOCK_FILE, disk_error, is_failure_of_device, is_unused, sorted_names};
+use super::{disk_error, is_failure_of_device, is_storage_file, is_unused, sorted_names};
 use crate::adapters::system::{self, File};
 use crate::core::storage::{Disk, DiskError, DiskErrorKind, FileRole, IDENTITY, SECTOR_BYTES};
 
@@ -100,12 +100,7 @@ impl FolderCopy {
         // A file depends only on files that were written before it. The newest files are therefore
         // copied first: newer segments before older ones, and the identity last.
         for name in names.iter().rev() {
-            let bytes = match FileRole::from_name(name) {
-                // Storage rejects the file because of its name, so its content is not needed.
-                FileRole::Foreign => Bytes::new(),
-                _ => read_file(&folder.join(name))?,
-            };
-            files.insert(name.clone(), bytes);
+            files.insert(name.clone(), read_file(&folder.join(name))?);
         }
         // The copy may lack a file that was added or removed in the meantime.
         if data_file_names(folder)? != names {
@@ -161,13 +156,13 @@ impl LogTail {
     }
 }
 
-/// Returns the names of all files except the lock and temporary files, in ascending order.
+/// Returns the names of the storage's files except temporary ones, in ascending order.
 fn data_file_names(folder: &Path) -> Result<Vec<String>, DiskError> {
     let mut names = match sorted_names(folder) {
         Err(error) if error.kind == DiskErrorKind::NotFound => Vec::new(),
         names => names?,
     };
-    names.retain(|name| name != LOCK_FILE && FileRole::from_name(name) != FileRole::Temporary);
+    names.retain(|name| is_storage_file(name) && FileRole::from_name(name) != FileRole::Temporary);
     Ok(names)
 }
 

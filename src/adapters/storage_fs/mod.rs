@@ -26,7 +26,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::adapters::system::{self, File, copy_owner_and_mode};
-use crate::core::storage::{Disk, DiskError, DiskErrorKind, SharedDisk};
+use crate::core::storage::{Disk, DiskError, DiskErrorKind, FileRole, SharedDisk};
 
 pub use copy::{FolderCopy, LogEnd, read_folder};
 use file::DataFile;
@@ -183,11 +183,16 @@ fn sorted_names(folder: &Path) -> Result<Vec<String>, DiskError> {
     Ok(names)
 }
 
-/// Returns true if a folder does not exist or was never written to.
+/// Returns false for the lock, and for whatever other programs leave in a folder.
+fn is_storage_file(name: &str) -> bool {
+    FileRole::from_name(name) != FileRole::Foreign
+}
+
+/// Returns true if a folder does not exist, or if no storage has written to it.
 #[must_use]
 pub fn is_unused(folder: &Path) -> bool {
     match system::names(folder) {
-        Ok(names) => names.iter().all(|name| name == LOCK_FILE),
+        Ok(names) => !names.iter().any(|name| is_storage_file(name)),
         // A folder that cannot be listed may be in use.
         Err(error) => error.kind() == ErrorKind::NotFound,
     }
@@ -196,7 +201,6 @@ pub fn is_unused(folder: &Path) -> bool {
 /// Returns true if a folder has a snapshot, as it does from the end of its node's first start.
 #[cfg(all(feature = "node", feature = "store"))]
 pub(crate) fn has_snapshot(folder: &Path) -> bool {
-    use crate::core::storage::FileRole;
     let names = sorted_names(folder).unwrap_or_default();
     names.iter().any(|name| matches!(FileRole::from_name(name), FileRole::Snapshot(_)))
 }
@@ -216,7 +220,7 @@ pub fn read_refusal(folder: &Path) -> Option<std::io::Error> {
         Ok(names) => names,
         Err(error) => return Some(error).filter(is_refusal),
     };
-    let mut paths = names.iter().filter(|name| *name != LOCK_FILE).map(|name| folder.join(name));
+    let mut paths = names.iter().filter(|name| is_storage_file(name)).map(|name| folder.join(name));
     paths.find_map(|path| File::open(path).err().filter(is_refusal))
 }
 

@@ -1,6 +1,6 @@
 //! Errors of the storage.
 //!
-//! The variants distinguish disk errors, a full disk, damage and unexpected files, and name the
+//! The variants distinguish disk errors, a full disk, damage and missing files, and name the
 //! file. Retrying on the same open storage never helps.
 
 use std::fmt;
@@ -21,7 +21,7 @@ pub enum StorageError {
         /// Name of the missing file.
         file: String,
     },
-    /// The folder contains a file of another program.
+    /// The folder contains a file of another program. Storage ignores such files, and never returns this.
     Foreign {
         /// Name of the unexpected file.
         file: String,

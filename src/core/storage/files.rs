@@ -62,8 +62,7 @@ pub(super) struct Files {
 }
 
 impl Files {
-    /// Lists the files in the data folder of a Raft member. Returns an error if the folder contains
-    /// a file of another program.
+    /// Lists the files in the data folder of a Raft member. Ignores those of other programs.
     pub fn list<D: Disk>(disk: &D) -> Result<Self, StorageError> {
         let mut files = Self::default();
         for name in disk.names()? {
@@ -72,7 +71,7 @@ impl Files {
                 FileRole::Temporary => files.temporary.push(name),
                 FileRole::Snapshot(index) => files.snapshots.push(index),
                 FileRole::Segment(number) => files.segments.push(number),
-                FileRole::Foreign => return Err(StorageError::Foreign { file: name }),
+                FileRole::Foreign => {}
             }
         }
         Ok(files)
