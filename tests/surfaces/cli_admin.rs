@@ -101,7 +101,9 @@ fn backup_goes_to_standard_output_without_messages() {
         let ran = source.backup(name).output().unwrap();
         assert!(ran.status.success(), "{name}: {ran:?}");
         assert!(is_backup(&ran.stdout), "{name}: {ran:?}");
-        assert_eq!(text(&ran.stderr), "standard output: 18 bytes\n", "{name}");
+        let left_out =
+            "the backup leaves out all SQL, memory and volatile CRDT stores of the nodes";
+        assert_eq!(text(&ran.stderr), format!("standard output: 18 bytes\n{left_out}\n"), "{name}");
     }
     assert_eq!(source.names(), [""; 0]);
 

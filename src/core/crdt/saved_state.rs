@@ -143,6 +143,34 @@ impl SavedState {
         Ok(())
     }
 
+    /// Applies a log record to bare entries. Unlike [`SavedState::apply`], it needs no earlier record.
+    #[cfg(feature = "cli")]
+    pub(crate) fn apply_to_entries(
+        record: Bytes,
+        entries: &mut std::collections::BTreeMap<crate::core::kv::QualifiedKey, super::Entry>,
+    ) -> Result<(), DecodeError> {
+        let mut reader = Reader::new(record);
+        if reader.byte("a format version")? != FORMAT_VERSION {
+            return Err(reader.expected("a record of this format version"));
+        }
+        reader.unsigned("the number of a record")?;
+        Metadata::decode(&mut reader)?;
+        WriteIdSet::decode(&mut reader)?;
+        for _ in 0..reader.count(KEY_BYTES_MIN, "the number of dropped keys")? {
+            entries.remove(&decode_key(&mut reader)?);
+        }
+        for _ in 0..reader.count(KEY_BYTES_MIN, "the number of entries")? {
+            let entry = super::Entry::decode(&mut reader)?;
+            entries.insert(entry.key(), entry);
+        }
+        reader.finish("the end of the record")
+    }
+
+    #[cfg(feature = "cli")]
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &super::Entry> {
+        self.state.map.iter()
+    }
+
     /// Assembles the state from the decoded parts of a snapshot or log record.
     fn from_parts(
         metadata: Metadata,

@@ -63,6 +63,8 @@ mod options;
 mod quota;
 mod recovery;
 mod request;
+#[cfg(feature = "cli")]
+pub(crate) mod salvage;
 #[cfg(feature = "node")]
 pub(crate) mod sole_member;
 mod state;

@@ -117,25 +117,37 @@ fn replay_whole_log(recovered: Recovered) -> Result<SnapshotState, StartError> {
     };
     let mut state = SnapshotState::decode(bytes).map_err(StartError::new)?;
 
-    for entry in recovered.entries.into_iter().map(from_stored) {
+    for entry in recovered.entries {
         if entry.index != state.index + 1 {
             return Err(StartError::new("the log does not follow the snapshot"));
         }
-        state.index = entry.index;
-        state.term = entry.term;
-
-        // Apply only commands. Skip membership changes and empty (no-op) entries.
-        let is_command = entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty();
-        if is_command {
-            if let Some(format) = LogEntry::switches_to(&entry.data) {
-                state.machine.switch_format(state.index, format);
-            }
-            let LogEntry { stamp: timestamp, command } =
-                LogEntry::decode(entry.data).map_err(StartError::new)?;
-            state.machine.apply(state.index, timestamp, &command);
-        }
+        apply_entry(&mut state, &entry)?;
     }
     Ok(state)
+}
+
+pub(super) fn apply_entry(
+    state: &mut SnapshotState,
+    entry: &StoredEntry,
+) -> Result<(), StartError> {
+    state.index = entry.index;
+    state.term = entry.term;
+    if let Some(bytes) = command_bytes(entry) {
+        if let Some(format) = LogEntry::switches_to(&entry.data) {
+            state.machine.switch_format(state.index, format);
+        }
+        let LogEntry { stamp: timestamp, command } =
+            LogEntry::decode(bytes).map_err(StartError::new)?;
+        state.machine.apply(state.index, timestamp, &command);
+    }
+    Ok(())
+}
+
+/// Returns None for a membership change and for an empty (no-op) entry.
+pub(super) fn command_bytes(entry: &StoredEntry) -> Option<Bytes> {
+    let entry = from_stored(entry.clone());
+    (entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty())
+        .then_some(entry.data)
 }
 
 /// Rebuilds the state machine of a single-member cluster from the data on that member's disk.
@@ -167,7 +179,7 @@ pub fn load_single_node_state(
 /// Returns true if a log entry changes the membership of a node other than `own_id`.
 ///
 /// Also returns true for a membership change that cannot be decoded.
-fn may_involve_other_members(entry: &StoredEntry, own_id: RaftId) -> bool {
+pub(super) fn may_involve_other_members(entry: &StoredEntry, own_id: RaftId) -> bool {
     let entry = from_stored(entry.clone());
     let is_membership_change = entry.get_entry_type() != EntryType::EntryNormal;
     if !is_membership_change {

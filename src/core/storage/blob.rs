@@ -121,7 +121,7 @@ pub(super) fn load<D: Disk>(disk: &D, name: &str) -> Result<(SnapshotMeta, Bytes
     })
 }
 
-fn decode(magic: &[u8], file: Bytes) -> Result<(SnapshotMeta, Bytes), DecodeError> {
+pub(super) fn decode(magic: &[u8], file: Bytes) -> Result<(SnapshotMeta, Bytes), DecodeError> {
     let mut reader = Reader::new(file.clone());
     // The caller has already checked the version byte.
     let magic_and_version = reader.raw(magic.len() + 1, "header")?;
@@ -143,7 +143,7 @@ fn decode(magic: &[u8], file: Bytes) -> Result<(SnapshotMeta, Bytes), DecodeErro
 }
 
 /// Returns the bytes with which the identity file or a snapshot file starts.
-fn magic_bytes_for(name: &str) -> &'static [u8] {
+pub(super) fn magic_bytes_for(name: &str) -> &'static [u8] {
     if name == IDENTITY { b"PLIMIDN" } else { b"PLIMSNP" }
 }
 

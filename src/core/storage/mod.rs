@@ -39,6 +39,8 @@ mod files;
 mod mem;
 mod recovery;
 mod repair;
+#[cfg(feature = "cli")]
+pub(crate) mod salvage;
 mod sector;
 mod segment;
 mod wal;
@@ -141,8 +143,7 @@ impl<D: Disk> Storage<D> {
     /// Opens a folder and returns its content. An empty folder is valid.
     ///
     /// # Errors
-    /// If the disk fails, if the folder contains a file of another program, or if a required file
-    /// is damaged, missing or of another format version.
+    /// If the disk fails, or if a required file is damaged, missing or of another format version.
     pub fn open(mut disk: D, options: StorageOptions) -> Result<(Self, Recovered), StorageError> {
         // Read and check all files before the first change, so a rejected folder stays unchanged.
         let files = Files::list(&disk)?;

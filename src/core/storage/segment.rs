@@ -86,10 +86,10 @@ pub(super) struct SegmentSummary {
 }
 
 /// Batch of log entries that was found complete in a log file, and is not decoded yet.
-struct CompleteBatch {
+pub(super) struct CompleteBatch {
     number: u64,
-    sectors: Range<u32>,
-    bytes: Bytes,
+    pub sectors: Range<u32>,
+    pub bytes: Bytes,
 }
 
 /// Progress of [`read_batches`] through one log file.
@@ -201,7 +201,7 @@ impl SegmentFile {
         self.check_unused().is_ok()
     }
 
-    fn sector_count(&self) -> u32 {
+    pub fn sector_count(&self) -> u32 {
         (self.bytes.len() / SECTOR_BYTES) as u32
     }
 
@@ -218,7 +218,7 @@ impl SegmentFile {
     /// Validates one sector of this log file, and returns whether it is empty or holds log data.
     ///
     /// Fails if the sector is damaged. Sectors past the end of the file count as empty.
-    fn classify_sector(&self, index: u32) -> Result<Sector, StorageError> {
+    pub fn classify_sector(&self, index: u32) -> Result<Sector, StorageError> {
         if index >= self.sector_count() {
             return Ok(Sector::Empty);
         }
@@ -235,7 +235,7 @@ impl SegmentFile {
     /// on.
     ///
     /// Returns None if no batch starts there, or if some of its sectors were not written.
-    fn read_complete_batch(
+    pub fn read_complete_batch(
         &self,
         first_sector: u32,
     ) -> Result<Option<CompleteBatch>, StorageError> {
@@ -345,7 +345,7 @@ fn summarize_segment(
 /// segment is empty.
 ///
 /// Returns an error if the rest of the segment contains any other data.
-fn find_torn_batch(
+pub(super) fn find_torn_batch(
     file: &SegmentFile,
     start_sector: u32,
     last_complete_batch_number: u64,

@@ -41,17 +41,24 @@ impl Backup {
         Self::request(connection, ClientRequest::Backup, timeout)
     }
 
-    /// Starts to download the entries of the durable CRDT stores. Returns None for an older node.
+    /// Passes the durable CRDT stores, or else the Raft stores, to `write` while that returns true.
+    ///
+    /// Returns false if the node is too old to send them.
     #[cfg(feature = "cli")]
-    pub(crate) async fn of_replica(
+    pub(crate) async fn download_part(
         client: &super::Client,
+        is_replica: bool,
         timeout: Duration,
-    ) -> Result<Option<Self>> {
+        mut write: impl FnMut(Bytes) -> bool,
+    ) -> Result<bool> {
         let connection = connect_to_any(&client.shared.options, deadline_after(timeout)).await?;
-        let is_supported = connection.receiver.format > crate::core::kv::FIRST_FORMAT;
-        is_supported
-            .then(|| Self::request(connection, ClientRequest::ReplicaBackup, timeout))
-            .transpose()
+        if is_replica && connection.receiver.format <= crate::core::kv::FIRST_FORMAT {
+            return Ok(false);
+        }
+        let request = if is_replica { ClientRequest::ReplicaBackup } else { ClientRequest::Backup };
+        let mut part = Self::request(connection, request, timeout)?;
+        while part.next().await?.is_some_and(&mut write) {}
+        Ok(true)
     }
 
     fn request(

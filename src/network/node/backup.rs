@@ -58,7 +58,7 @@ pub(crate) fn read_whole_backup(bytes: &Bytes) -> Result<(Bytes, Vec<ReplicaEntr
     }
     if let Some((_, tool)) = COMPRESSION_FORMATS.iter().find(|(head, _)| bytes.starts_with(head)) {
         return invalid(&format!(
-            "it is compressed; run {tool} -dc FILE | plimsoll restore -, with the same --config"
+            "it is compressed; run {tool} -dc FILE | plimsoll restore -, with the same options"
         ));
     }
     if !bytes.starts_with(SIGNATURE) {
@@ -92,7 +92,7 @@ pub(crate) fn read_whole_backup(bytes: &Bytes) -> Result<(Bytes, Vec<ReplicaEntr
 }
 
 /// Appends a live entry of a CRDT replica to a backup.
-pub(super) fn encode_replica_entry(writer: &mut Writer, entry: &crdt::Entry) {
+pub(crate) fn encode_replica_entry(writer: &mut Writer, entry: &crdt::Entry) {
     writer.bytes(entry.key_bytes());
     writer.bytes(entry.value().expect("a live entry has a value").as_bytes());
     writer.optional(entry.deadline().map(|deadline| deadline.0));

@@ -82,7 +82,9 @@ use crate::core::types::limits::{CLIENT_BACKUPS_MAX, NODE_INBOX_MAX, limit};
 
 pub use backup::{BACKUP_HEAD, read_backup};
 #[cfg(feature = "cli")]
-pub(crate) use backup::{BACKUP_HEAD_WITH_REPLICA, read_whole_backup};
+pub(crate) use backup::{
+    BACKUP_HEAD_WITH_REPLICA, ReplicaEntry, encode_replica_entry, read_whole_backup,
+};
 pub use driver_inbox::DetailedStatus;
 use driver_inbox::Input;
 use events::NODE;
@@ -195,8 +197,7 @@ impl ClusterNode {
     /// # Errors
     /// - `UNAVAILABLE` if another process uses a directory, the disk is full, or an address is in
     ///   use.
-    /// - `INVALID` if a directory has another format version, or contains data of another node or
-    ///   program.
+    /// - `INVALID` if a directory has another format version, or contains data of another node.
     /// - `INTERNAL` if a directory is damaged or the disk fails.
     pub async fn open_on<D: SharedDisk + Send + 'static>(
         disks: Disks<D>,
@@ -413,8 +414,10 @@ pub fn storage_error(error: &StorageError) -> Error {
             Error::unavailable(message)
         }
         StorageError::Full(_) => Error::unavailable(message),
-        // The user chose a directory with an unknown format version, or another program's files.
-        StorageError::Version { .. } | StorageError::Foreign { .. } => Error::invalid(message),
+        StorageError::Version { version, .. } => {
+            Error::invalid(message).with_detail("format", i64::from(*version))
+        }
+        StorageError::Foreign { .. } => Error::invalid(message),
         _ => Error::new(ErrorKind::Internal, message),
     }
 }

@@ -12,7 +12,8 @@ use crate::adapters::system::{self, File, copy_owner_and_mode};
 use crate::adapters::transport::local;
 use crate::core::storage::{DiskError, DiskErrorKind, IDENTITY, StorageError};
 use crate::core::supervisor::PATIENCE_MS;
-use crate::core::types::error::{Error, Result};
+use crate::core::types::error::{Error, ErrorKind, Result};
+use crate::core::types::quote::shell_path;
 use crate::network::node::{Disks, storage_error};
 use crate::stores::config::{ClusterOptions, default_folder};
 
@@ -86,10 +87,24 @@ impl<'a> NodeFolders<'a> {
             return Ok(());
         }
         let message = format!(
-            "the data folder is damaged: {} is missing; move the data folder away, and restore a backup or let the node join its cluster again",
-            identity.display()
+            "the data folder is damaged: {} is missing; {}",
+            identity.display(),
+            self.way_out()
         );
         Err(if self.have_data() { Error::internal(message) } else { Error::invalid(message) })
+    }
+
+    /// Adds the folder and the way out to an error from loading its data, if damage can cause it.
+    pub(super) fn explain_damage(&self, error: Error) -> Error {
+        if error.kind() != ErrorKind::Internal && error.detail("format").is_none() {
+            return error;
+        }
+        let (folder, problem) = (self.data_dir().display(), error.message());
+        Error::new(error.kind(), format!("data folder {folder}: {problem}; {}", self.way_out()))
+    }
+
+    fn way_out(&self) -> String {
+        format!("to see what can be saved, run plimsoll check-data {}", shell_path(self.data_dir()))
     }
 
     /// Checks that this process may write to the folders, if they exist.

@@ -98,7 +98,8 @@ impl RunningNode {
         let listener = bind_http(options).await?;
         let node =
             ClusterNode::open_with_quota(disks, node_options, RandomNumbers::from_system(), quota)
-                .await?;
+                .await;
+        let node = node.map_err(|error| folders.explain_damage(error))?;
         let handle = node.handle();
         tokio::spawn(watch_folders(handle.clone(), locks.clone()));
         let serve = |socket| LocalServer::start(socket, handle.clone(), options.name.clone());

@@ -17,7 +17,6 @@ mod admin;
 mod args;
 mod bench;
 mod check_history;
-mod copy;
 mod delete;
 mod demo;
 mod external;
@@ -35,6 +34,7 @@ mod repl;
 mod run;
 mod signals;
 mod stdout;
+mod transfer;
 mod verbs;
 
 use std::io;
@@ -200,6 +200,7 @@ async fn execute(command: Command) -> Exit {
         Command::Member(args) => admin::member(args).await,
         Command::Backup(args) => admin::backup(args).await,
         Command::Restore(args) => admin::restore(&args),
+        Command::CheckData(args) => admin::check_data(&args),
         Command::Recover(args) => admin::recover(&args),
         Command::RepairClock(args) => admin::repair_clock(args).await,
         Command::Bench(args) => bench::bench(args).await,
@@ -224,7 +225,9 @@ async fn execute(command: Command) -> Exit {
         Command::List(args) => verbs::list(args).await,
         Command::Watch(args) => verbs::watch(args).await,
         Command::Lock(args) => lock::lock(args).await,
-        Command::Copy(args) => copy::copy(args).await,
+        Command::Copy(args) => transfer::copy(args).await,
+        Command::Export(args) => transfer::export(args).await,
+        Command::Import(args) => transfer::import(args).await,
         Command::Info(args) => verbs::info(args).await,
     };
     result.unwrap_or_else(Exit::from)

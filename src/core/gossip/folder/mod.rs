@@ -27,6 +27,8 @@ mod commands;
 mod metadata;
 mod persister;
 mod replay;
+#[cfg(feature = "cli")]
+pub(crate) mod salvage;
 
 pub use commands::{DiskCommand, DiskEvent, LogWrite, SavedSnapshot, SnapshotSource, Unsynced};
 pub use metadata::ReplicaMetadata;

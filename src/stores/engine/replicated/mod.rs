@@ -2,6 +2,8 @@
 //!
 //! While nobody serves the data folder, reads use its files. They take no lock and create no data.
 
+#[cfg(feature = "cli")]
+mod admin;
 mod watch;
 
 use std::sync::Arc;
@@ -76,21 +78,25 @@ impl ReplicatedStore {
             folders.check_identity()?;
             return Ok(self.node.is_standalone().then_some(Source::Empty));
         }
+        let explain = |error| folders.explain_damage(error);
         Ok(match self.kind {
-            Kind::Raft => match self.node.saved_machine.get_or_load(read_machine).await? {
-                SavedMachine::Unfounded => self.node.is_standalone().then_some(Source::Empty),
-                SavedMachine::Whole(machine) => {
-                    Some(Source::Files(SavedStore::Raft(machine, keyspace)))
+            Kind::Raft => {
+                match self.node.saved_machine.get_or_load(read_machine).await.map_err(explain)? {
+                    SavedMachine::Unfounded => self.node.is_standalone().then_some(Source::Empty),
+                    SavedMachine::Whole(machine) => {
+                        Some(Source::Files(SavedStore::Raft(machine, keyspace)))
+                    }
+                    SavedMachine::Shared => None,
                 }
-                SavedMachine::Shared => None,
-            },
+            }
             Kind::Crdt { durable: true } => {
                 let options = replica_options(&self.node.options().crdt);
                 match self
                     .node
                     .saved_replica
                     .get_or_load(move |files| read_replica(files, options))
-                    .await?
+                    .await
+                    .map_err(explain)?
                 {
                     None => self.node.is_standalone().then_some(Source::Empty),
                     // The replica must first fetch data from the other members.

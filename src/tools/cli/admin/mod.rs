@@ -1,26 +1,58 @@
-//! Commands for a whole cluster: status, members, backups, and the recovery after the loss of a majority.
+//! Commands for a whole node or cluster: status, members, backups, and the recovery from damage and losses.
 
 mod backup;
 mod backup_file;
+mod check_data;
 mod members;
 mod repair_clock;
 mod restore;
 mod status;
 mod status_json;
 
+use std::path::Path;
 use std::time::Duration;
 
 pub use backup::backup;
+pub use check_data::check_data;
 pub use members::member;
 pub use repair_clock::repair_clock;
 pub use restore::{recover, restore};
 pub use status::status;
 
-use super::args::ClusterArgs;
+use super::args::{ClusterArgs, NodesArgs, is_set};
 use super::secret_file;
 use crate::adapters::transport::Secret;
 use crate::core::types::error::{Error, Result};
 use crate::network::client::{Client, ClientOptions};
+use crate::stores::config::{ClusterOptions, Config, LoadOptions};
+
+fn load_config(path: Option<&Path>) -> Result<Config> {
+    path.map_or_else(|| Ok(Config::builtin(".")), |path| Config::load(path, LoadOptions::default()))
+}
+
+fn cluster_of(config: &Config) -> Result<&ClusterOptions> {
+    config.cluster().ok_or_else(|| {
+        Error::invalid(
+            "the configuration enables no cluster, so it has no Raft or CRDT stores; for other \
+             stores, use plimsoll export and import",
+        )
+    })
+}
+
+/// Returns the configuration that the arguments select, or None if they mean `--cluster`.
+fn config_of(args: &NodesArgs) -> Result<Option<Config>> {
+    match (&args.config, args.cluster.addresses().is_empty()) {
+        (Some(_), false) if !is_set("PLIMSOLL_CONFIG") => {
+            Err(Error::invalid("--config and --cluster exclude each other; leave one out"))
+        }
+        (_, false) => Ok(None),
+        // Whoever names a secret has forgotten the address, and does not mean the built-in stores.
+        (None, true) if args.cluster.secret_file.is_some() && !is_set("PLIMSOLL_SECRET_FILE") => {
+            Ok(None)
+        }
+        (path, true) => load_config(path.as_deref()).map(Some),
+    }
+}
 
 /// Returns a client for the nodes at these addresses, with the secret from the arguments.
 fn client_of(args: &ClusterArgs, addresses: Vec<String>) -> Result<Client> {

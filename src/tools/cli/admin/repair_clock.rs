@@ -10,8 +10,8 @@ use std::path::Path;
 
 use futures_util::{TryStreamExt as _, stream};
 
-use super::TIMEOUT;
 use super::restore::{open_disk, raft_folder, replica_folder};
+use super::{TIMEOUT, cluster_of, load_config};
 use crate::adapters::storage_fs::is_unused;
 use crate::adapters::transport::Secret;
 use crate::core::crdt::{self, Entry, Replica};
@@ -28,7 +28,7 @@ use crate::network::node::{
     NewCluster, RandomNumbers, SavedMachine, read_machine, read_replica, rebuild_replica,
 };
 use crate::network::protocol::Phase;
-use crate::stores::config::{ClusterOptions, Config, LoadOptions};
+use crate::stores::config::ClusterOptions;
 use crate::stores::store::RawWallClock;
 use crate::tools::cli::Exit;
 use crate::tools::cli::args::RepairClockArgs;
@@ -48,10 +48,8 @@ struct FutureReplica {
 
 /// Runs `plimsoll repair-clock`.
 pub async fn repair_clock(args: RepairClockArgs) -> Result<Exit> {
-    let load = |path| Config::load(path, LoadOptions::default());
-    let config = args.config.map_or_else(|| Ok(Config::builtin(".")), load)?;
-    let cluster =
-        config.cluster().ok_or_else(|| Error::invalid("the configuration enables no cluster"))?;
+    let config = load_config(args.config.as_deref())?;
+    let cluster = cluster_of(&config)?;
     let data_dir = &cluster.raft.data_dir;
     if is_unused(&raft_folder(data_dir)) {
         return Err(Error::invalid(format!(

@@ -6,46 +6,60 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use crate::adapters::storage_fs::{FsDisk, is_unused};
+use super::{cluster_of, load_config};
+use crate::adapters::storage_fs::{FsDisk, has_snapshot, is_locked, is_unused};
 use crate::core::raft::Member;
 use crate::core::storage::StorageError;
 use crate::core::types::clock::Clock as _;
 use crate::core::types::error::{Error, Result};
 use crate::network::node::{
-    NewCluster, RandomNumbers, read_whole_backup, rebuild_replica, storage_error,
+    NewCluster, RandomNumbers, ReplicaEntry, read_whole_backup, rebuild_replica, storage_error,
 };
-use crate::stores::config::{Config, LoadOptions};
+use crate::stores::config::RaftRole;
 use crate::stores::store::RawWallClock;
 use crate::tools::cli::Exit;
-use crate::tools::cli::args::{RecoverArgs, RestoreArgs};
+use crate::tools::cli::args::{RecoverArgs, RestoreArgs, TokenArgs};
 use crate::tools::cli::input::read_file;
 use crate::tools::cli::output::{progress, say};
 
 /// Runs `plimsoll restore`: creates the data directory of a node from a backup.
 pub fn restore(args: &RestoreArgs) -> Result<Exit> {
-    let config = Config::load(&args.config, LoadOptions::default())?;
-    let Some(cluster) = config.cluster() else {
-        return Err(Error::invalid("the configuration enables no cluster"));
-    };
-    let (snapshot, entries) = read_whole_backup(&read(&args.file)?)?;
+    let config = load_config(args.config.as_deref())?;
+    let cluster = cluster_of(&config)?;
+    if cluster.raft.role == RaftRole::Client {
+        return Err(Error::invalid("the configuration is that of a client; name that of a node"));
+    }
+    let data = read_whole_backup(&read(&args.file)?)?;
+    let address = cluster.membership.advertised().map(|it| it.to_string()).unwrap_or_default();
+    create_cluster(&cluster.raft.data_dir, (cluster.name.clone(), address), data, &args.tokens)
+}
+
+/// Creates the data directory of a new cluster's only member, from the data of its Raft and CRDT stores.
+pub(super) fn create_cluster(
+    data_dir: &Path,
+    (name, address): (String, String),
+    (snapshot, entries): (Bytes, Vec<ReplicaEntry>),
+    tokens: &TokenArgs,
+) -> Result<Exit> {
     // With random ids, no old member and no client mistakes the new cluster for the old one.
     let RandomNumbers { id: member_id, cluster: cluster_id, epoch, .. } =
         RandomNumbers::from_system();
-    let address = cluster.membership.advertised().map(|it| it.to_string()).unwrap_or_default();
-    let member = Member { id: member_id, name: cluster.name.clone(), address };
-    let data_dir = &cluster.raft.data_dir;
+    let member = Member { id: member_id, name, address };
     let (folder, replicas) = (raft_folder(data_dir), replica_folder(data_dir));
+    // A folder in use is reported by its lock.
+    if !is_locked(&folder) && (has_snapshot(&folder) || !is_unused(&replicas)) {
+        return Err(Error::invalid(format!(
+            "{}: the data directory is not empty; restore into a new one, or stop its programs and \
+             move {} away",
+            data_dir.display(),
+            data_dir.join("_sys").display()
+        )));
+    }
     let mut new = NewCluster::from_backup(open_disk(&folder)?, member, snapshot, cluster_id, epoch)
         .map_err(|error| error.context(data_dir.display()))?;
-    let last_token = new.raise_tokens(args.tokens.tokens_above)?;
+    let last_token = new.raise_tokens(tokens.tokens_above)?;
     // The replica comes first, so that an interrupted restore leaves no cluster that starts without it.
     if !entries.is_empty() {
-        if !is_unused(&replicas) {
-            return Err(Error::invalid(format!(
-                "{} is not empty; restore into a new data directory",
-                replicas.display()
-            )));
-        }
         rebuild_replica(
             open_disk(&replicas)?,
             &new.recovery.identity,
@@ -60,7 +74,9 @@ fn save(new: NewCluster<FsDisk>, folder: &Path, last_token: u64) -> Result<Exit>
     let member = new.save()?;
     say!("{}: {} is the only member of a new cluster", folder.display(), member.name);
     progress(&format!("its fencing tokens are greater than {last_token}"));
-    progress("start this node first; the others join it with empty data directories");
+    if !member.address.is_empty() {
+        progress("start this node first; the others join it with empty data directories");
+    }
     Ok(Exit::Done)
 }
 

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use super::restore::{raft_folder, replica_folder};
 use super::status_json::{role_of, status_json};
-use super::{TIMEOUT, client_of};
+use super::{TIMEOUT, client_of, config_of};
+use crate::adapters::storage_fs::is_unused;
 use crate::core::crdt::{MemberId, Status as ReplicaStatus};
 use crate::core::gossip::{Lag, SUMMARY_INTERVAL_MS};
 use crate::core::raft::RaftId;
@@ -12,17 +14,26 @@ use crate::core::types::error::{Error, Result};
 use crate::network::protocol::{
     DurabilityConflict, MET_ANOTHER_CLUSTER, MemberStatus, NodeStatus, Phase,
 };
+use crate::stores::config::{Config, RaftRole};
+use crate::stores::engine::Plimsoll;
 use crate::stores::store::SystemClock;
 use crate::tools::cli::Exit;
 use crate::tools::cli::args::{ClusterArgs, StatusArgs};
-use crate::tools::cli::output::{say, table};
+use crate::tools::cli::output::{progress, say, table};
 
 /// Number of leading digits of a digest that the tables show.
 const DIGEST_DIGITS: usize = 8;
 
 /// Runs `plimsoll status`. The exit code is 0 if the nodes are one cluster with a leader, else 3.
 pub async fn status(args: StatusArgs) -> Result<Exit> {
-    let nodes = request_all(&args.cluster).await?;
+    let nodes = match config_of(&args.nodes)? {
+        Some(config) => request_configured(config).await?,
+        None => request_all(&args.nodes.cluster).await?,
+    };
+    if nodes.is_empty() {
+        say!("{}", if args.json { "[]" } else { "no node: no Raft or CRDT store has data" });
+        return Ok(Exit::Done);
+    }
     let members = || nodes.iter().filter_map(|node| member_of(&node.status));
     let newest_commit = members().map(|member| member.raft.commit).max().unwrap_or(0);
     let has_leader = members().any(|member| member.raft.leader.is_some());
@@ -126,6 +137,32 @@ struct NodeResponse {
     status: Result<NodeStatus>,
     /// Time of this computer when the response arrived.
     received_at: UnixMillis,
+}
+
+/// Requests the status of a configuration's node, if it has one, or of the nodes of a client.
+async fn request_configured(config: Config) -> Result<Vec<NodeResponse>> {
+    let Some(cluster) = config.cluster() else { return Ok(Vec::new()) };
+    if cluster.raft.role == RaftRole::Client {
+        let addresses = cluster.membership.join_addrs.iter().map(ToString::to_string).collect();
+        return request_all(&ClusterArgs::new(addresses, cluster.secret_file.clone())).await;
+    }
+    let data_dir = &cluster.raft.data_dir;
+    let address = data_dir.display().to_string();
+    // A look at the status must not found a cluster.
+    if is_unused(&raft_folder(data_dir)) && is_unused(&replica_folder(data_dir)) {
+        return match cluster.membership.bind_addr {
+            Some(_) => Err(Error::unavailable("the node has never run; start it").context(address)),
+            None => Ok(Vec::new()),
+        };
+    }
+    let engine = Plimsoll::open(config).await?;
+    let (result, received_at) = (engine.node_status().await, SystemClock::new().now());
+    engine.close().await;
+    let (status, is_own) = result?;
+    if is_own {
+        progress("no program runs the node; this command has started it for a moment");
+    }
+    Ok(vec![NodeResponse { address, status: Ok(status), received_at }])
 }
 
 /// Requests the status of all nodes.

@@ -46,6 +46,16 @@ pub struct StatusArgs {
     #[arg(long)]
     pub json: bool,
     #[command(flatten)]
+    pub nodes: NodesArgs,
+}
+
+/// The node of a configuration, or the nodes of a cluster.
+#[derive(Debug, Args)]
+pub struct NodesArgs {
+    /// The configuration. Without it and without --cluster, the data is in .plimsoll/
+    #[arg(long, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
+    pub config: Option<PathBuf>,
+    #[command(flatten)]
     pub cluster: ClusterArgs,
 }
 
@@ -102,7 +112,7 @@ pub struct BackupArgs {
     #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
     #[command(flatten)]
-    pub cluster: ClusterArgs,
+    pub nodes: NodesArgs,
 }
 
 /// Arguments of `plimsoll restore`.
@@ -111,9 +121,26 @@ pub struct RestoreArgs {
     /// The backup; `-` reads it from standard input
     #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
-    /// The configuration of the first node of the new cluster. Its data directory must be empty
+    /// The configuration of the first node of the new cluster. Its data directory must be empty.
+    /// Without it, the data goes to .plimsoll/
     #[arg(long, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
-    pub config: PathBuf,
+    pub config: Option<PathBuf>,
+    #[command(flatten)]
+    pub tokens: TokenArgs,
+}
+
+/// Arguments of `plimsoll check-data`.
+#[derive(Debug, Args)]
+pub struct CheckDataArgs {
+    /// The data folder, as in raft.data_dir [default: that of the configuration, or .plimsoll]
+    #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
+    pub folder: Option<PathBuf>,
+    /// The configuration of the node, in place of DIR
+    #[arg(long, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
+    pub config: Option<PathBuf>,
+    /// Save what is intact into this new data folder
+    #[arg(long, value_name = "NEW", value_hint = ValueHint::DirPath, value_parser = parse_path())]
+    pub save_to: Option<PathBuf>,
     #[command(flatten)]
     pub tokens: TokenArgs,
 }
@@ -263,3 +290,12 @@ Examples:
 The folder has a configuration for each node, the secret that they share, and
 a script that starts them. With --hosts, it has certificates, a token and a
 systemd unit instead of the script.";
+
+pub(super) const CHECK_DATA_EXAMPLES: &str = "\
+Examples:
+  plimsoll check-data
+  plimsoll check-data .plimsoll --save-to saved
+
+The command reads the Raft and CRDT stores, and never changes their folder.
+
+Exit codes: 0 intact or saved, 1 damaged, 2 wrong usage, 3 unreadable or in use";

@@ -22,19 +22,22 @@ use crate::core::policy::Actor;
 use crate::core::types::quote::{shell_argument, shell_path, shell_word, visible};
 use crate::core::types::value::Value;
 pub use cluster::{
-    BackupArgs, BenchArgs, BenchOperation, InitArgs, LogArgs, LogFormat, MemberArgs, MemberCommand,
-    NodeArgs, RecoverArgs, RepairClockArgs, RestoreArgs, StatusArgs,
+    BackupArgs, BenchArgs, BenchOperation, CheckDataArgs, InitArgs, LogArgs, LogFormat, MemberArgs,
+    MemberCommand, NodeArgs, NodesArgs, RecoverArgs, RepairClockArgs, RestoreArgs, StatusArgs,
+    TokenArgs,
 };
-use cluster::{INIT_EXAMPLES, REPAIR_CLOCK_COSTS};
+use cluster::{CHECK_DATA_EXAMPLES, INIT_EXAMPLES, REPAIR_CLOCK_COSTS};
 pub use environment::is_set;
 use fuzz::FUZZ_EXAMPLES;
 pub use fuzz::{FaultList, FuzzArgs};
 use scripts::{REPL_EXAMPLES, RUN_EXAMPLES};
 pub use scripts::{ReplArgs, RunArgs};
-use stores::{COPY_EXAMPLES, DELETE_EXAMPLES, DELETE_USAGE, LIST_EXAMPLES, LOCK_EXAMPLES};
+use stores::{
+    COPY_EXAMPLES, DELETE_EXAMPLES, DELETE_USAGE, EXPORT_EXAMPLES, LIST_EXAMPLES, LOCK_EXAMPLES,
+};
 pub use stores::{
-    CopyArgs, DeleteArgs, EntryArgs, GetArgs, InfoArgs, KeyArgs, ListArgs, LockArgs, PositionArgs,
-    PutArgs, SetArgs, ValueArgs, WatchArgs,
+    CopyArgs, DeleteArgs, EntryArgs, ExportArgs, GetArgs, ImportArgs, InfoArgs, KeyArgs, ListArgs,
+    LockArgs, PositionArgs, PutArgs, SetArgs, ValueArgs, WatchArgs,
 };
 pub use values::Target;
 use values::{parse_addresses, parse_path, split_list};
@@ -130,16 +133,25 @@ pub enum Command {
     /// Copy the entries of a store or a namespace to another
     #[command(after_help = COPY_EXAMPLES)]
     Copy(CopyArgs),
+    /// Print all entries of a store as JSON lines
+    #[command(after_help = EXPORT_EXAMPLES)]
+    Export(ExportArgs),
+    /// Write the entries of an export to a store
+    #[command(after_help = EXPORT_EXAMPLES)]
+    Import(ImportArgs),
     /// Print the kind of a store and what it supports
     Info(InfoArgs),
-    /// Show the state of each node of a cluster
+    /// Show the state of the local node, or of each node of a cluster
     Status(StatusArgs),
     /// List or change the members of a cluster
     Member(MemberArgs),
-    /// Save the Raft stores and the durable CRDT stores of a cluster to a file
+    /// Save the Raft stores and the durable CRDT stores to a file
     Backup(BackupArgs),
-    /// Create a new cluster from a backup
+    /// Create the data folder of a new node or cluster from a backup
     Restore(RestoreArgs),
+    /// Check a data folder for damage, and save what is intact into a new one
+    #[command(after_help = CHECK_DATA_EXAMPLES)]
+    CheckData(CheckDataArgs),
     /// Create a new cluster from one member after a majority was lost permanently
     Recover(RecoverArgs),
     /// Repair the data of a stopped node that once ran with its clock ahead
@@ -182,6 +194,7 @@ impl Command {
                 | Self::Get(_)
                 | Self::Entry(_)
                 | Self::List(_)
+                | Self::Export(_)
                 | Self::Info(_)
                 | Self::Status(_)
         )
@@ -266,6 +279,10 @@ pub struct ClusterArgs {
 }
 
 impl ClusterArgs {
+    pub const fn new(addresses: Vec<String>, secret_file: Option<PathBuf>) -> Self {
+        Self { address_lists: addresses, secret_file }
+    }
+
     /// Returns the addresses from every occurrence of `--cluster`.
     pub fn addresses(&self) -> Vec<String> {
         self.address_lists.iter().flat_map(|list| split_list(list)).map(str::to_owned).collect()

@@ -1,6 +1,7 @@
 //! Arguments of the commands on one store or one namespace of `KV`.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Arg, Args, Command, ValueHint};
@@ -323,6 +324,32 @@ pub struct CopyArgs {
     pub dry_run: bool,
 }
 
+/// Arguments of `plimsoll export`.
+#[derive(Debug, Args)]
+pub struct ExportArgs {
+    #[command(flatten)]
+    pub location: LocationArgs,
+    /// Source: a store's id, or kv:NAMESPACE
+    #[arg(value_parser = Target::parser())]
+    pub store: Target,
+    /// Only keys that start with this, taken literally
+    #[arg(long, default_value = "", allow_hyphen_values = true)]
+    pub prefix: OsString,
+}
+
+/// Arguments of `plimsoll import`.
+#[derive(Debug, Args)]
+pub struct ImportArgs {
+    #[command(flatten)]
+    pub location: LocationArgs,
+    /// Target: a store's id, or kv:NAMESPACE
+    #[arg(value_parser = Target::parser())]
+    pub store: Target,
+    /// The export; `-` reads it from standard input
+    #[arg(value_hint = ValueHint::FilePath)]
+    pub file: PathBuf,
+}
+
 /// Arguments of `plimsoll info`.
 #[derive(Debug, Args)]
 pub struct InfoArgs {
@@ -370,4 +397,13 @@ Examples:
   plimsoll copy app:records kv:records --prefix user: --after user:4711
   plimsoll copy --cluster localhost:7947 --secret-file secret crdt:carts crdt-durable:carts
 
-Each copy is read back and compared. It keeps the time to live, but gets a new version.";
+Each copy is read back and compared. It keeps the deadline, but gets a new version.";
+
+pub(super) const EXPORT_EXAMPLES: &str = r#"Examples:
+  plimsoll export app:deployments >saved.jsonl
+  plimsoll import app:records saved.jsonl
+  plimsoll import deployments - --cluster localhost:7947 --secret-file secret <saved.jsonl
+
+Each line is an entry, such as {"key":"k","value":[1,2],"expires_at":4102444800}.
+Values and deadlines stay exact; versions are new. An import replaces the keys
+in its file, leaves all others, and can be repeated."#;

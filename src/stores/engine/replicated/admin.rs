@@ -1,0 +1,105 @@
+//! Backup and status of an engine's node. They take the same routes as the calls of its stores.
+
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{sleep, timeout};
+
+use super::{Kind, ReplicatedStore, Source};
+use crate::core::crdt::Replica;
+use crate::core::gossip::ReplicaKind::{Durable, Volatile};
+use crate::core::kv::StateMachine;
+use crate::core::supervisor::Role;
+use crate::core::types::clock::Clock as _;
+use crate::core::types::codec::Writer;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::keyspace::Keyspace;
+use crate::network::client::Backup;
+use crate::network::cluster::ClusterAccess;
+use crate::network::node::{encode_replica_entry, rejection_error};
+use crate::network::protocol::NodeStatus;
+use crate::stores::engine::Plimsoll;
+use crate::stores::engine::supervised::PATIENCE;
+use crate::stores::store::{RawWallClock, SavedStore};
+
+/// Time in which the supervisor notices that the process with the node has ended.
+const NOTICE_TIME: Duration = Duration::from_millis(200);
+
+impl Plimsoll {
+    /// Returns one part of a backup: the durable CRDT stores, or else the Raft stores.
+    ///
+    /// Returns None if the node is too old to send it.
+    pub(crate) async fn backup_part(&self, is_replica: bool) -> Result<Option<Vec<Bytes>>> {
+        let node = Arc::clone(&self.shared.resources.node()?.node);
+        let kind = if is_replica { Kind::Crdt { durable: true } } else { Kind::Raft };
+        // The source of any keyspace has all of them.
+        let store = ReplicatedStore { node, keyspace: Keyspace::new("backup")?, kind };
+        store.clone().open().await?;
+        let read = |source| async move {
+            let part = backup_part(source, is_replica).await;
+            if part.is_err() {
+                // If the node has gone, `reading` starts over on the next route meanwhile.
+                sleep(NOTICE_TIME).await;
+            }
+            part
+        };
+        store.reading(read).await
+    }
+
+    /// Returns the status of the node, and true if it runs in this process.
+    pub(crate) async fn node_status(&self) -> Result<(NodeStatus, bool)> {
+        let call = self.shared.resources.node()?.node.call(Role::Reader).await?;
+        let status = match call.route.session().access() {
+            ClusterAccess::Client(client) => client.status(PATIENCE).await.map(|it| (it, false)),
+            ClusterAccess::Node(node) => {
+                // The status itself shows it if the node does not get ready.
+                let replica = |kind| node.crdt().until_readable(kind);
+                let ready = async {
+                    tokio::join!(node.read(PATIENCE), replica(Durable), replica(Volatile))
+                };
+                _ = timeout(PATIENCE, ready).await;
+                let status = node.status().await.map(|it| (it, true));
+                status.ok_or_else(|| Error::unavailable("the node has stopped"))
+            }
+        };
+        call.finish(status).await
+    }
+}
+
+async fn backup_part(source: Source, is_replica: bool) -> Result<Option<Vec<Bytes>>> {
+    let bytes = match source {
+        Source::Empty if is_replica => Bytes::new(),
+        Source::Empty => StateMachine::new(0).snapshot(),
+        Source::Files(SavedStore::Raft(machine, _)) => machine.snapshot(),
+        Source::Files(SavedStore::Crdt(replica, _)) => encode_replica(&replica)?,
+        Source::Node(route) => match route.session().access() {
+            ClusterAccess::Node(node) if is_replica => {
+                _ = timeout(PATIENCE, node.crdt().until_readable(Durable)).await;
+                encode_replica(&node.crdt().replica(Durable).await?)?
+            }
+            ClusterAccess::Node(node) => {
+                node.read(PATIENCE).await.map_err(|failure| failure.to_error())?.snapshot()
+            }
+            ClusterAccess::Client(client) => {
+                let mut chunks = Vec::new();
+                let keep = |chunk| {
+                    chunks.push(chunk);
+                    true
+                };
+                let is_sent = Backup::download_part(client, is_replica, PATIENCE, keep).await?;
+                return Ok(is_sent.then_some(chunks));
+            }
+        },
+    };
+    Ok(Some(Vec::from_iter((!bytes.is_empty()).then_some(bytes))))
+}
+
+fn encode_replica(replica: &Replica) -> Result<Bytes> {
+    let mut writer = Writer::new();
+    for entry in replica.range(Bound::Unbounded, RawWallClock.now()).map_err(rejection_error)? {
+        encode_replica_entry(&mut writer, entry);
+    }
+    Ok(writer.finish())
+}

@@ -1,0 +1,328 @@
+//! A store or a namespace of `KV`, as the source or the target of entries.
+
+use bytes::Bytes;
+
+use crate::adapters::json;
+use crate::core::kv_api::{Cursor, Expiry, Namespace, Namespaces, PutOptions, Query, Record};
+use crate::core::types::clock::{Clock as _, UnixMillis};
+use crate::core::types::entry::{
+    self, Condition, Entry, Key, ListQuery, Operation, OperationResult, Shapes, Ttl,
+};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX, TRANSACTION_OPERATIONS_MAX};
+use crate::core::types::value::{Encoded, Shape, Value};
+use crate::stores::config::Config;
+use crate::stores::engine::Plimsoll;
+use crate::stores::store::{RawWallClock, StoreHandle};
+use crate::tools::cli::args::{LocationArgs, Target};
+use crate::tools::cli::open_store::{OpenStore, check_cluster, open_store};
+use crate::tools::cli::{kv, namespaces, open, output};
+
+/// Resources that the command closes at its end.
+pub(super) struct Opened<'a> {
+    location: &'a LocationArgs,
+    pub engine: Plimsoll,
+    namespaces: Option<Namespaces>,
+    /// Stores opened with `--cluster`. Each has its own connection to the cluster.
+    cluster_stores: Vec<OpenStore>,
+}
+
+impl<'a> Opened<'a> {
+    pub async fn new(location: &'a LocationArgs, endpoints: &[&Target]) -> Result<Self> {
+        let has_namespace = endpoints.iter().any(|it| it.namespace().is_some());
+        let has_store = endpoints.iter().any(|it| it.namespace().is_none());
+        // `--cluster` applies only to stores. `KV` namespaces always come from the local engine.
+        let uses_cluster = has_store && !location.cluster.addresses().is_empty();
+        if uses_cluster {
+            check_cluster(location)?;
+        }
+        let engine = match uses_cluster && !has_namespace {
+            // All endpoints are in the cluster, so this engine needs no stores.
+            true => Plimsoll::open(Config::builder().build()?).await?,
+            false => open(&location.config).await?,
+        };
+        for namespace in endpoints.iter().filter_map(|it| it.namespace()) {
+            kv::check_unambiguous(&engine, namespace)?;
+        }
+        let namespaces = if has_namespace { Some(namespaces(&engine)?) } else { None };
+        Ok(Self { location, engine, namespaces, cluster_stores: Vec::new() })
+    }
+
+    pub async fn open_endpoint(&mut self, name: &Target) -> Result<Endpoint> {
+        let id = match name {
+            Target::Store(id) => id,
+            Target::KvNamespace(name) => {
+                let namespaces = self.namespaces.as_ref().expect("KV is open for a namespace");
+                return Ok(Endpoint::Namespace(namespaces.namespace(name).await?));
+            }
+        };
+        let is_local = self.location.cluster.addresses().is_empty();
+        if is_local {
+            return open_store(&self.engine, id).await.map(Endpoint::Store);
+        }
+        let opened = OpenStore::open(self.location, id).await?;
+        let store = opened.store.clone();
+        self.cluster_stores.push(opened);
+        Ok(Endpoint::Store(store))
+    }
+
+    pub async fn close(self) {
+        if let Some(namespaces) = self.namespaces {
+            namespaces.close().await;
+        }
+        for opened in self.cluster_stores {
+            opened.close().await;
+        }
+        self.engine.close().await;
+    }
+}
+
+/// Source or target of a copy.
+pub(super) enum Endpoint {
+    Store(StoreHandle),
+    Namespace(Namespace),
+}
+
+/// Entry of a store or of a `KV` namespace.
+pub(super) struct Item {
+    pub key: Bytes,
+    /// The entry's value. Values from a `KV` namespace are always strings.
+    pub value: Value,
+    pub shape: Shape,
+    /// JSON metadata, which only entries of `KV` namespaces can have.
+    pub metadata: Option<Bytes>,
+    pub expires_at: Option<UnixMillis>,
+}
+
+/// An entry that was converted for the destination of the copy, and is ready to be written.
+pub(super) enum ConvertedEntry {
+    ForStore { key: Key, value: Value, shape: Shape, expires_at: Option<UnixMillis>, size: usize },
+    ForNamespace { key: Bytes, value: Bytes, options: PutOptions, is_rounded: bool },
+}
+
+impl ConvertedEntry {
+    /// Returns the bytes that the entry takes in a write.
+    pub fn size(&self) -> usize {
+        match self {
+            Self::ForStore { size, .. } => *size,
+            Self::ForNamespace { key, value, options, .. } => {
+                key.len() + value.len() + options.metadata.as_ref().map_or(0, String::len)
+            }
+        }
+    }
+}
+
+impl Endpoint {
+    pub async fn warn_if_in_memory(&self, engine: &Plimsoll) {
+        match self {
+            Self::Namespace(_) => kv::warn_if_in_memory(engine).await,
+            Self::Store(store) if kv::is_in_memory(store) => {
+                let id = store.id();
+                output::warning(&format!(
+                    "{id} is in memory: the copy is lost when this command ends"
+                ));
+            }
+            Self::Store(_) => {}
+        }
+    }
+
+    /// Returns the page of entries after `cursor`, and the cursor of the next page, if any.
+    pub async fn page(&self, prefix: &[u8], cursor: &[u8]) -> Result<(Vec<Item>, Option<Vec<u8>>)> {
+        match self {
+            Self::Store(store) => {
+                let query = ListQuery::new().prefix(prefix).after(cursor).limit(PAGE_ITEMS_MAX);
+                let read = store.read_page(&query).await?;
+                let next = read.found.has_more.then(|| read.found.cursor.as_bytes().to_vec());
+                let items =
+                    read.found.items.into_iter().map(|it| Item::from_entry(it, &read.shapes));
+                Ok((items.collect(), next))
+            }
+            Self::Namespace(namespace) => {
+                let cursor = Cursor::parse(cursor)?;
+                let query = Query::new().prefix(prefix.to_vec()).cursor(cursor);
+                let page = namespace.list(&query).await?;
+                let (mut items, mut bytes) = (Vec::new(), 0);
+                for row in &page.keys {
+                    // The key may have been deleted or have expired since it was listed.
+                    if let Some(record) = namespace.get(&row.name).await? {
+                        bytes += record.value.len();
+                        items.push(Item::from_record(&row.name, record));
+                    }
+                    if bytes >= PAGE_BYTES_MAX {
+                        return Ok((items, Some(self.cursor_after(&row.name))));
+                    }
+                }
+                Ok((items, page.cursor.map(|it| it.to_string().into_bytes())))
+            }
+        }
+    }
+
+    /// Returns the cursor from which a listing continues after a key.
+    pub fn cursor_after(&self, key: &Bytes) -> Vec<u8> {
+        match self {
+            Self::Store(_) => key.to_vec(),
+            Self::Namespace(_) => Cursor::after(key).to_string().into_bytes(),
+        }
+    }
+
+    /// Returns the entry in the form in which this endpoint stores it, or an error if it can't.
+    pub fn convert(&self, item: &Item) -> Result<ConvertedEntry> {
+        match self {
+            Self::Store(_) => {
+                if item.metadata.is_some() {
+                    return Err(Error::invalid("it has metadata, which a store can't hold"));
+                }
+                // Check that the value is within the limits of a store.
+                let size = item.key.len() + Encoded::with_shape(&item.value, &item.shape)?.len();
+                let key = Key::from_bytes(&item.key)
+                    .map_err(|error| error.context("only a namespace of KV can hold it"))?;
+                Ok(ConvertedEntry::ForStore {
+                    key,
+                    value: item.value.clone(),
+                    shape: item.shape.clone(),
+                    expires_at: item.expires_at,
+                    size,
+                })
+            }
+            Self::Namespace(namespace) => {
+                let value = match &item.value {
+                    Value::String(bytes) => bytes.clone(),
+                    value => plain_json(value, &item.shape)?,
+                };
+                let metadata = item.metadata.as_deref().map(text_of_metadata).transpose()?;
+                let expiry = match item.expires_at {
+                    Some(deadline) => Expiry::at_unix(deadline.as_seconds())?,
+                    None => Expiry::NEVER,
+                };
+                let options = PutOptions { expiry, metadata };
+                namespace.check_put(&item.key, &value, &options)?;
+                let is_rounded = item.expires_at.is_some_and(|it| it.0 % 1_000 != 0);
+                Ok(ConvertedEntry::ForNamespace {
+                    key: item.key.clone(),
+                    value,
+                    options,
+                    is_rounded,
+                })
+            }
+        }
+    }
+
+    /// Reads the entry that is currently stored under the key of `converted`.
+    pub async fn read(&self, converted: &ConvertedEntry) -> Result<Option<Item>> {
+        match (self, converted) {
+            (Self::Store(store), ConvertedEntry::ForStore { key, .. }) => {
+                let read = store.read(key.as_str()).await?;
+                Ok(read.found.map(|entry| Item::from_entry(entry, &read.shapes)))
+            }
+            (Self::Namespace(namespace), ConvertedEntry::ForNamespace { key, .. }) => {
+                Ok(namespace.get(key).await?.map(|record| Item::from_record(key, record)))
+            }
+            _ => unreachable!("the entry was converted for another kind of endpoint"),
+        }
+    }
+
+    /// Returns how many entries one call of [`Endpoint::write`] takes.
+    pub fn entries_per_write(&self) -> usize {
+        match self {
+            Self::Store(store) if store.info().is_ok_and(|it| it.transact) => {
+                TRANSACTION_OPERATIONS_MAX
+            }
+            _ => 1,
+        }
+    }
+
+    /// Writes entries with distinct keys. Returns how many got another deadline than their own.
+    pub async fn write(&self, entries: &[ConvertedEntry]) -> Result<usize> {
+        match (self, entries) {
+            (Self::Store(store), _) => write_to_store(store, entries).await,
+            (
+                Self::Namespace(namespace),
+                [ConvertedEntry::ForNamespace { key, value, options, is_rounded }],
+            ) => {
+                namespace.put(key, value.clone(), options.clone()).await?;
+                Ok(usize::from(*is_rounded))
+            }
+            _ => unreachable!("a namespace takes one entry that was converted for it"),
+        }
+    }
+}
+
+async fn write_to_store(store: &StoreHandle, entries: &[ConvertedEntry]) -> Result<usize> {
+    let (mut puts, mut shapes, mut deadlines) = (Vec::new(), Shapes::default(), Vec::new());
+    for entry in entries {
+        let ConvertedEntry::ForStore { key, value, shape, expires_at, .. } = entry else {
+            unreachable!("the entry was converted for another kind of endpoint");
+        };
+        let ttl = expires_at.map(|deadline| Ttl::until(deadline, RawWallClock.now()));
+        let options = entry::PutOptions { ttl, condition: Condition::None };
+        puts.push(Operation::Put { key: key.clone(), value: value.clone(), options });
+        shapes.insert(key, shape.clone());
+        deadlines.push(*expires_at);
+    }
+    let results = match &puts[..] {
+        [Operation::Put { key, value, options }] => {
+            let put = store.put_shaped(key.as_str(), value.clone(), shapes.get(key), *options);
+            vec![OperationResult::Put(put.await?)]
+        }
+        _ => store.transact_shaped(&puts, &shapes).await?,
+    };
+    // A deadline that has passed during the write can't be kept.
+    let now = RawWallClock.now();
+    let differing = results.iter().zip(deadlines).filter(|(result, deadline)| {
+        *deadline > Some(now)
+            && matches!(result, OperationResult::Put(it) if it.expires_at != *deadline)
+    });
+    Ok(differing.count())
+}
+
+impl Item {
+    fn from_entry(entry: Entry, shapes: &Shapes) -> Self {
+        let shape = shapes.get(&entry.key).clone();
+        let key = Bytes::copy_from_slice(entry.key.as_str().as_bytes());
+        Self { key, value: entry.value, shape, metadata: None, expires_at: entry.expires_at }
+    }
+
+    fn from_record(key: &Bytes, record: Record) -> Self {
+        let expires_at = record
+            .expiration
+            .map(|seconds| UnixMillis(u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000)));
+        let value = Value::String(record.value);
+        Self {
+            key: key.clone(),
+            value,
+            shape: Shape::Implied,
+            metadata: record.metadata,
+            expires_at,
+        }
+    }
+
+    /// Returns true if value and metadata equal those of the written entry.
+    pub fn equals(&self, written: &ConvertedEntry) -> bool {
+        match written {
+            ConvertedEntry::ForStore { value, .. } => self.value == *value,
+            ConvertedEntry::ForNamespace { value, options, .. } => {
+                // Compare parsed JSON, because the backend may reformat the metadata.
+                let parse = |text: Option<&[u8]>| text.and_then(|text| json::parse(text).ok()?);
+                let written_metadata = options.metadata.as_deref().map(str::as_bytes);
+                self.value == Value::String(value.clone())
+                    && parse(self.metadata.as_deref()) == parse(written_metadata)
+            }
+        }
+    }
+}
+
+/// Returns a value as JSON without tagged objects, or an error if it has no such form.
+fn plain_json(value: &Value, shape: &Shape) -> Result<Bytes> {
+    if *shape != Shape::Implied {
+        let text = String::from_utf8(json::payload::encode_shaped(value, shape)?);
+        if let Some(text) = text.ok().filter(|text| !text.contains(r#"{"$plimsoll":""#)) {
+            return Ok(text.into());
+        }
+    }
+    Ok(json::to_text("value", value)?.into())
+}
+
+/// Returns the metadata of a record as text, or an error if the metadata is not valid JSON.
+fn text_of_metadata(metadata: &[u8]) -> Result<String> {
+    Ok(json::check(metadata).map_err(|error| error.context("its metadata"))?.to_owned())
+}

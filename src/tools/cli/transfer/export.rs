@@ -1,0 +1,38 @@
+//! `plimsoll export`: prints the entries of a store in the order of their keys, page by page.
+
+use std::io::{self, IsTerminal as _};
+
+use super::endpoint::{Endpoint, Opened};
+use super::{Meter, entries, lines};
+use crate::core::types::error::Result;
+use crate::tools::cli::args::ExportArgs;
+use crate::tools::cli::{Exit, output, stdout};
+
+/// Runs `plimsoll export`.
+pub async fn export(args: ExportArgs) -> Result<Exit> {
+    let mut opened = Opened::new(&args.location, &[&args.store]).await?;
+    let source = opened.open_endpoint(&args.store).await?;
+    let result = print_entries(&source, args.prefix.as_encoded_bytes()).await;
+    opened.close().await;
+    let count = result.map_err(|error| error.context("the export is incomplete"))?;
+    if io::stderr().is_terminal() && !stdout::has_failed() {
+        output::progress(&format!("exported {} from {}", entries(count), args.store));
+    }
+    Ok(Exit::Done)
+}
+
+async fn print_entries(source: &Endpoint, prefix: &[u8]) -> Result<usize> {
+    let (mut meter, mut cursor, mut count) = (Meter::default(), Some(Vec::new()), 0);
+    while let Some(after) = cursor.filter(|_| !stdout::has_failed()) {
+        let (items, next) = source.page(prefix, &after).await?;
+        let lines = items.iter().map(lines::encode).collect::<Result<Vec<_>>>()?;
+        if !lines.is_empty() {
+            output::line(&lines.join("\n"));
+        }
+        (cursor, count) = (next, count + lines.len());
+        if !stdout::is_terminal() {
+            meter.show("exported", count);
+        }
+    }
+    Ok(count)
+}
