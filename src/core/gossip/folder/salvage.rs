@@ -70,11 +70,12 @@ mod tests {
         for (what, disk) in damaged_copies(&storage.into_disk(), &mut random) {
             let (intact, report) = read_intact(&disk).unwrap();
             assert!(!report.defects.is_empty(), "{what}");
-            let kept = writes.iter().cloned().filter(|(index, ..)| {
+            let kept = writes.iter().filter(|(index, ..)| {
                 !report.lost.iter().any(|range| range.contains(index))
                     && (!report.is_end_lost || *index <= report.last_index)
             });
-            let mut expected: BTreeMap<_, _> = kept.map(|(_, key, value)| (key, value)).collect();
+            let mut expected: BTreeMap<_, _> =
+                kept.cloned().map(|(_, key, value)| (key, value)).collect();
             expected.retain(|_, value| value.is_some());
             let saved = salvage_entries(intact).unwrap().into_iter();
             assert_eq!(expected, saved.map(|(key, it)| (key, it.value())).collect(), "{what}");
