@@ -275,3 +275,33 @@ fn damaged_folder_is_reported_and_saved_without_a_change() {
         }
     }
 }
+
+#[test]
+fn entries_of_a_damaged_snapshot_are_saved_only_on_request() {
+    let (old, folder) = (tempdir().unwrap(), tempdir().unwrap());
+    let lines =
+        Vec::from_iter((100..300).map(|n| format!("{{\"key\":\"k{n}\",\"value\":\"v{n}\"}}\n")));
+    assert_round_trip(&old, RAFT, &lines.concat());
+    succeed(&old, &["backup", folder.path().join("saved").to_str().unwrap()]);
+    succeed(&folder, &["restore", "saved"]);
+    succeed(&folder, &["delete", RAFT, "k100"]);
+    let mut files = files_of(&folder.path().join(".plimsoll/_sys/raft"));
+    let (path, bytes) = files.iter_mut().find(|(_, bytes)| bytes.starts_with(b"PLIMSNP")).unwrap();
+    let start = bytes.windows(4).position(|it| it == b"k200").unwrap();
+    bytes[start..start + 8].fill(0xff);
+    fs::write(path, bytes).unwrap();
+
+    for (flag, saved) in [
+        (&[][..], String::new()),
+        (&["--unverified"], lines[1..100].concat() + &lines[101..].concat()),
+    ] {
+        let new = tempdir().unwrap();
+        let target = new.path().join(".plimsoll");
+        let report = succeed(
+            &folder,
+            &[&["check-data", "--save-to", target.to_str().unwrap()], flag].concat(),
+        );
+        assert!(report.contains("still shows 199 keys"), "{report}");
+        assert_eq!(succeed(&new, &["export", RAFT]), saved);
+    }
+}

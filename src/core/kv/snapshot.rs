@@ -173,6 +173,37 @@ impl StateMachine {
         Ok(Self { epoch, sessions: Sessions::default(), history, ..machine })
     }
 
+    /// Collects what looks like entries in a damaged snapshot. Those near the damage are wrong or missing.
+    ///
+    /// Entries follow each other directly. A lone one is an event of the history, and may be outdated.
+    #[cfg(feature = "cli")]
+    pub(crate) fn from_damaged_snapshot(bytes: &Bytes, now: UnixMillis) -> Self {
+        use crate::core::types::limits::TTL_MS_MAX;
+        let (mut machine, mut offset) = (Self::new(0), 0);
+        machine.skip_to_revision(1);
+        while offset < bytes.len() {
+            let mut reader = Reader::new(bytes.slice(offset..));
+            let mut run = std::iter::from_fn(|| {
+                let key = decode_key(&mut reader).ok()?;
+                Some((decode_record(&mut reader, &key).ok()?, key, reader.remaining()))
+            });
+            offset += 1;
+            let Some(start) = run.next().and_then(|first| Some([first, run.next()?])) else {
+                continue;
+            };
+            for (record, key, remaining) in start.into_iter().chain(run) {
+                offset = bytes.len() - remaining;
+                let deadline =
+                    record.deadline.map(|it| it.clamp(UnixMillis(1), now.after(TTL_MS_MAX)));
+                let written_ms = deadline.map_or(0, |it| it.0.saturating_sub(TTL_MS_MAX));
+                machine.log_time = machine.log_time.max(UnixMillis(written_ms));
+                let record = Record::new(&key, record.value, machine.position(), deadline);
+                machine.entries.insert(&key, Arc::new(record));
+            }
+        }
+        machine
+    }
+
     /// Lets a state machine that was just restored continue after a greater revision.
     #[cfg(feature = "node")]
     pub(crate) fn skip_to_revision(&mut self, revision: u64) {

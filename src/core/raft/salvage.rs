@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use super::recovery::{apply_entry, command_bytes, may_involve_other_members};
 use super::state::SnapshotState;
 use super::{ClusterId, Identity, Member, RaftId, StartError};
-use crate::core::kv::{Command, LogEntry, QualifiedKey, StateMachine, Write};
+use crate::core::kv::{Command, LogEntry, QualifiedKey, SHAPES_FORMAT, StateMachine, Write};
 use crate::core::storage::salvage::Report;
 use crate::core::storage::{Recovered, StoredEntry};
 use crate::core::types::clock::UnixMillis;
@@ -28,11 +28,17 @@ pub(crate) struct SalvagedMachine {
 }
 
 impl SalvagedMachine {
-    /// `epoch` must be random. It keeps the writes behind a loss from reusing versions.
+    /// `epoch` must be random. It keeps the writes behind a loss from reusing versions. `unverified` is
+    /// the index and the rest of a damaged snapshot, if the user accepts it.
     ///
     /// # Errors
     /// If intact bytes have an unknown format.
-    pub fn new(intact: Recovered, report: &Report, epoch: u64) -> Result<Self, StartError> {
+    pub fn new(
+        intact: Recovered,
+        report: &Report,
+        epoch: u64,
+        unverified: Option<(u64, StateMachine)>,
+    ) -> Result<Self, StartError> {
         let identity =
             intact.identity.map(Identity::decode).transpose().map_err(StartError::new)?;
         let mut state = match intact.snapshot {
@@ -56,10 +62,14 @@ impl SalvagedMachine {
             undecided: BTreeSet::new(),
         };
         if state.index < report.last_index {
+            if let Some(snapshot) = unverified {
+                (state.index, salvaged.machine) = snapshot;
+                salvaged.complete_until = UnixMillis(0);
+            }
             let machine = &mut salvaged.machine;
             *machine = StateMachine::restore(machine.snapshot(), epoch).map_err(StartError::new)?;
             // The switch may be among the lost entries, and later values may have shapes.
-            machine.switch_format(0, crate::core::kv::SHAPES_FORMAT);
+            machine.switch_format(0, SHAPES_FORMAT);
             // Each entry has created at most one revision.
             machine.skip_to_revision(machine.revision() + (report.last_index - state.index));
             salvaged.apply_after_loss(&intact.entries, state.index)?;

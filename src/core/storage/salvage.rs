@@ -27,6 +27,8 @@ pub(crate) struct Report {
     pub last_index: u64,
     /// True if the log may have had entries after `last_index`.
     pub is_end_lost: bool,
+    /// Index and file of the newest snapshot, if it is damaged and the log can't replace it.
+    pub damaged_snapshot: Option<(u64, bytes::Bytes)>,
 }
 
 /// Returns the intact parts of a folder. Their entries have gaps where the report says so.
@@ -66,6 +68,10 @@ pub(crate) fn read_intact(disk: &impl Disk) -> Result<(Recovered, Report), Stora
     for index in entries.iter().map(|entry| entry.index).chain([report.last_index + 1]) {
         report.lost.extend((next < index).then(|| next..=index - 1));
         next = index + 1;
+    }
+    let is_needed = |index: &u64| report.lost.first().is_some_and(|it| it.start() <= index);
+    if let Some(index) = newest_snapshot.filter(is_needed) {
+        report.damaged_snapshot = Some((index, disk.read(&blob::snapshot_name(index))?));
     }
     let missing = |file: &str| StorageError::Missing { file: file.to_owned() };
     if newest_snapshot.is_none() && report.last_index > 0 {

@@ -75,7 +75,7 @@ fn check_salvage(written: &Written, what: &str, disk: MemDisk) -> Report {
     let opens = Storage::open(disk, OPTIONS).is_ok_and(|(_, it)| it.check_identity().is_ok());
     assert_eq!(report.defects.is_empty(), opens, "{what}: {report:?}");
     let has_snapshot = intact.snapshot.is_some();
-    let salvaged = SalvagedMachine::new(intact, &report, 9).unwrap();
+    let salvaged = SalvagedMachine::new(intact, &report, 9, None).unwrap();
     let machine = StateMachine::restore(salvaged.machine.snapshot(), 10).unwrap();
 
     let is_lost = |index: &u64| {

@@ -36,7 +36,7 @@ impl Plimsoll {
         let kind = if is_replica { Kind::Crdt { durable: true } } else { Kind::Raft };
         // The source of any keyspace has all of them.
         let store = ReplicatedStore { node, keyspace: Keyspace::new("backup")?, kind };
-        store.clone().open().await?;
+        store.clone().open(false).await?;
         let read = |source| async move {
             let part = backup_part(source, is_replica).await;
             if part.is_err() {
@@ -72,16 +72,19 @@ async fn backup_part(source: Source, is_replica: bool) -> Result<Option<Vec<Byte
     let bytes = match source {
         Source::Empty if is_replica => Bytes::new(),
         Source::Empty => StateMachine::new(0).snapshot(),
-        Source::Files(SavedStore::Raft(machine, _)) => machine.snapshot(),
+        Source::Files(SavedStore::Raft(machine, _)) => machine.for_backup().snapshot(),
         Source::Files(SavedStore::Crdt(replica, _)) => encode_replica(&replica)?,
         Source::Node(route) => match route.session().access() {
             ClusterAccess::Node(node) if is_replica => {
                 _ = timeout(PATIENCE, node.crdt().until_readable(Durable)).await;
                 encode_replica(&node.crdt().replica(Durable).await?)?
             }
-            ClusterAccess::Node(node) => {
-                node.read(PATIENCE).await.map_err(|failure| failure.to_error())?.snapshot()
-            }
+            ClusterAccess::Node(node) => node
+                .read(PATIENCE)
+                .await
+                .map_err(|failure| failure.to_error())?
+                .for_backup()
+                .snapshot(),
             ClusterAccess::Client(client) => {
                 let mut chunks = Vec::new();
                 let keep = |chunk| {

@@ -9,13 +9,16 @@ use super::restore::{create_cluster, raft_folder, replica_folder};
 use super::{cluster_of, load_config};
 use crate::adapters::storage_fs::{has_snapshot, is_locked, is_unused, read_folder};
 use crate::core::gossip::folder::salvage::salvage_entries;
+use crate::core::kv::StateMachine;
 use crate::core::raft::salvage::SalvagedMachine;
 use crate::core::storage::salvage::{Report, read_intact};
 use crate::core::storage::{Recovered, StorageError};
+use crate::core::types::clock::Clock as _;
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::RESTORED_TOKEN_MAX;
 use crate::core::types::quote::{shell_path, shell_word};
 use crate::network::node::{RandomNumbers, storage_error};
+use crate::stores::store::RawWallClock;
 use crate::tools::cli::Exit;
 use crate::tools::cli::args::{CheckDataArgs, TokenArgs};
 use crate::tools::cli::output::{say, warning};
@@ -46,12 +49,19 @@ pub fn check_data(args: &CheckDataArgs) -> Result<Exit> {
         raft_report.defects.push(StorageError::Missing { file: "every file".to_owned() });
         raft_report.is_end_lost = true;
     }
-    let is_revision_lost = intact.snapshot.is_none() || raft_report.is_end_lost;
-    let raft = SalvagedMachine::new(intact, &raft_report, RandomNumbers::from_system().epoch)
-        .map_err(|error| unknown_format(&raft_dir, error))?;
+    let unverified = raft_report.damaged_snapshot.take().map(|(index, bytes)| {
+        (index, StateMachine::from_damaged_snapshot(&bytes, RawWallClock.now()))
+    });
+    let unverified_keys = unverified.as_ref().map_or(0, |(_, machine)| machine.len());
+    let unverified = unverified.filter(|_| args.unverified && unverified_keys > 0);
+    let is_revision_lost =
+        intact.snapshot.is_none() || unverified.is_some() || raft_report.is_end_lost;
+    let raft =
+        SalvagedMachine::new(intact, &raft_report, RandomNumbers::from_system().epoch, unverified)
+            .map_err(|error| unknown_format(&raft_dir, error))?;
     let entries = salvage_entries(replica).map_err(|error| unknown_format(&crdt_dir, error))?;
     print_report(&raft_dir, "Raft stores", &raft_report, raft.machine.len());
-    print_raft_losses(&raft, &raft_report);
+    print_raft_losses(&raft, &raft_report, unverified_keys);
     print_report(&crdt_dir, "durable CRDT stores", &crdt_report, entries.len());
 
     let is_intact = raft_report.defects.is_empty() && crdt_report.defects.is_empty();
@@ -124,7 +134,7 @@ fn unknown_format(folder: &Path, error: impl std::fmt::Display) -> Error {
 }
 
 fn print_report(folder: &Path, stores: &str, report: &Report, keys: usize) {
-    let Report { defects, lost, last_index, is_end_lost } = report;
+    let Report { defects, lost, last_index, is_end_lost, .. } = report;
     let name = format!("{} ({stores})", folder.display());
     if defects.is_empty() {
         return match last_index {
@@ -156,7 +166,13 @@ fn print_report(folder: &Path, stores: &str, report: &Report, keys: usize) {
     }
 }
 
-fn print_raft_losses(raft: &SalvagedMachine, report: &Report) {
+fn print_raft_losses(raft: &SalvagedMachine, report: &Report, unverified_keys: usize) {
+    if unverified_keys > 0 {
+        say!(
+            "  the damaged snapshot still shows {unverified_keys} keys, which --unverified saves too; \
+             those at the unknown place of the damage are wrong or missing"
+        );
+    }
     if raft.complete_until.0 > 0 && (report.is_end_lost || !report.lost.is_empty()) {
         let seconds = raft.complete_until.0.saturating_add_signed(raft.machine.lag_ms()) / 1_000;
         say!("  all writes before the Unix time {seconds} are intact");

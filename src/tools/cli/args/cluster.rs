@@ -141,6 +141,9 @@ pub struct CheckDataArgs {
     /// Save what is intact into this new data folder
     #[arg(long, value_name = "NEW", value_hint = ValueHint::DirPath, value_parser = parse_path())]
     pub save_to: Option<PathBuf>,
+    /// Also save the entries of a damaged Raft snapshot, although a few of them may be wrong
+    #[arg(long, requires = "save_to")]
+    pub unverified: bool,
     #[command(flatten)]
     pub tokens: TokenArgs,
 }
