@@ -2,6 +2,7 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
@@ -14,8 +15,20 @@ struct Allocator;
 const LARGE_BYTES: usize = 8 << 20;
 
 fn allocator_for(bytes: usize) -> &'static dyn GlobalAlloc {
-    if bytes < LARGE_BYTES { &mimalloc::MiMalloc } else { &System }
+    if bytes < LARGE_BYTES && !*HAS_ULIMIT { &mimalloc::MiMalloc } else { &System }
 }
+
+/// mimalloc maps at least 128 MiB at a time, and `ulimit` counts them as used. The quota assumes less.
+static HAS_ULIMIT: LazyLock<bool> = LazyLock::new(|| {
+    cfg_if::cfg_if! {
+        if #[cfg(target_os = "linux")] {
+            use rustix::process::{Resource, getrlimit};
+            [Resource::Data, Resource::As].into_iter().any(|it| getrlimit(it).current.is_some())
+        } else {
+            false
+        }
+    }
+});
 
 // SAFETY: The size of a block decides its allocator, and callers pass the size of the allocation.
 #[allow(unsafe_code, reason = "the trait is unsafe")]

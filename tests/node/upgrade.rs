@@ -231,8 +231,7 @@ fn deadline_is_exact_once_no_older_member_is_left_during_an_upgrade() {
         assert!(!cluster.logs().contains("format=3"));
         for node in 0..3 {
             let entry = runtime.block_on(async {
-                let access =
-                    ClusterAccess::Client(Client::new(cluster.client_options(node)).unwrap());
+                let access = ClusterAccess::Client(Client::new(cluster.client_options(node)));
                 let store =
                     RaftStore::new(ClusterSession::new(access).into(), Keyspace::new("s").unwrap());
                 let ttl = Some(Ttl::until(DEADLINE, UnixMillis(DEADLINE.0 - 60_000)));

@@ -18,6 +18,9 @@ print("all")"#;
 const FILL_TWICE: &str =
     r#""$0" run "$1" 4000; "$0" delete app:deployments --prefix k --yes >&2; "$0" run "$1" 100"#;
 
+/// Some of these commands end between a snapshot and its compaction.
+const ROUNDS: &str = r#"for _ in 1 2 3; do "$0" run "$1" 4000; "$0" run "$1" 25; "$0" delete app:deployments --prefix k --yes; done >&2"#;
+
 /// Runs a shell script in a new folder, with the program as `$0` and `FILL` as `$1`.
 fn shell(wrapper: &[&str], script: &str) -> Vec<String> {
     let folder = TempDir::new().unwrap();
@@ -49,15 +52,17 @@ done"#;
 #[test]
 #[cfg(target_os = "linux")]
 fn node_with_full_memory_starts_again_and_deletes() {
-    let script = format!("export TOKIO_WORKER_THREADS=2; ulimit -d 300000; {FILL_TWICE}");
-    assert_full(&shell(&[], &script), 600..700, "more memory");
+    let script = format!("export TOKIO_WORKER_THREADS=2; ulimit -d 200000; {FILL_TWICE}");
+    assert_full(&shell(&[], &script), 400..500, "more memory");
 }
 
 #[test]
 #[ignore = "needs unshare, as root"]
 fn node_with_a_full_disk_starts_again_and_deletes() {
     require(&["unshare"]);
-    let script = format!("mkdir disk; mount -t tmpfs -o size=90m none disk; cd disk; {FILL_TWICE}");
+    let script = format!(
+        "mkdir disk; mount -t tmpfs -o size=90m none disk; cd disk; {ROUNDS}; {FILL_TWICE}"
+    );
     assert_full(&shell(&["unshare", "--mount"], &script), 200..250, "free space on the disk");
 }
 
@@ -65,4 +70,11 @@ fn node_with_a_full_disk_starts_again_and_deletes() {
 fn folder_with_one_key_is_small() {
     let lines = shell(&[], r#""$0" set app:deployments k v >&2; du -sk .plimsoll | cut -f 1"#);
     assert!(lines[0].parse::<u32>().unwrap() < 500, "{lines:?}");
+}
+
+#[test]
+fn start_removes_the_older_snapshot_that_a_process_has_left() {
+    let script = r#""$0" set app:deployments k v >&2; raft=.plimsoll/_sys/raft
+cp $raft/snapshot-* $raft/snapshot-0000000000000000; "$0" set app:deployments k v >&2; ls $raft | grep snapshot"#;
+    assert_eq!(shell(&[], script), ["snapshot-0000000000000001"]);
 }

@@ -59,9 +59,10 @@ pub use postgres::{
     Password, PoolOptions, PostgresDatabase, PostgresOptions, RootCertificates, SslMode,
 };
 pub use schema::TableNames;
+pub(crate) use schema::Versions;
 pub use sqlite::{SqliteDatabase, SqliteFile, SqliteNamespaces, SqliteOptions, Synchronous};
 use versions::Decision;
-pub(crate) use versions::{Transaction, Versions};
+pub(crate) use versions::Transaction;
 
 /// Clock that decides which rows have expired.
 #[derive(Clone, Default)]

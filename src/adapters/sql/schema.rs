@@ -8,7 +8,7 @@
 //! A table may have more columns than the store uses if an `INSERT` can omit them. Updates do not
 //! change these columns.
 
-use super::{Identifier, Versions};
+use super::Identifier;
 use crate::core::types::error::{Error, Result};
 use crate::core::types::value::Value;
 
@@ -99,6 +99,16 @@ pub struct TableDescription {
 /// Maximum key length of a table's key column, in characters. Without a limit, every key fits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyLimit(Option<usize>);
+
+/// Names of the places in which a table keeps its versions.
+#[derive(Clone, Debug)]
+pub(crate) struct Versions {
+    /// Column with the revision of each row.
+    pub(super) column: Identifier,
+    /// Table with the epoch and the last revision.
+    pub(super) counter: Identifier,
+    pub(super) table: Identifier,
+}
 
 impl TableNames {
     /// Checks that the three columns have different names.

@@ -17,23 +17,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::schema::{Dialect, FIELD_VERSION, is_schema_mismatch};
+use super::schema::{Dialect, FIELD_VERSION, Versions, is_schema_mismatch};
 use super::{Identifier, TableNames};
 use crate::core::kv::Rejection;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Entry, Key, Operation, OperationResult, Shapes, Version};
 use crate::core::types::error::{Error, Result};
 use crate::core::types::value::{Shape, Value};
-
-/// Names of the places in which a table keeps its versions.
-#[derive(Clone, Debug)]
-pub(crate) struct Versions {
-    /// Column with the revision of each row.
-    pub(super) column: Identifier,
-    /// Table with the epoch and the last revision.
-    pub(super) counter: Identifier,
-    table: Identifier,
-}
 
 impl Versions {
     /// Checks the name of the column, and derives that of the counter.
@@ -88,7 +78,8 @@ impl Versions {
             Err(error) if !is_schema_mismatch(&error) => Err(error),
             _ => Err(Error::invalid(format!(
                 "{FIELD_VERSION}: the table {} is missing, empty or has other columns; create it \
-                 with\n{}",
+                 with\n{}\n-- If the table has had a counter before, fencing tokens only keep growing with\n\
+                 -- UPDATE {0} SET revision = revision + 1000000000;",
                 self.counter,
                 self.ddl(dialect)
             ))

@@ -72,7 +72,7 @@ impl StateMachine {
     pub(crate) fn encode_snapshot(&self, writer: &mut Writer) {
         self.encode_header(writer);
         self.entries.iter().for_each(|entry| entry.encode(writer));
-        self.encode_trailer(writer);
+        self.encode_trailer(writer, usize::MAX);
     }
 
     /// Returns the size of [`StateMachine::snapshot`] in bytes, without encoding entries or changes.
@@ -104,11 +104,22 @@ impl StateMachine {
         writer.count(self.entries.len());
     }
 
-    /// Encodes the part of the snapshot after the entries.
-    fn encode_trailer(&self, writer: &mut Writer) {
+    /// Encodes the part of the snapshot after the entries, or its start until the writer has `part_bytes`.
+    fn encode_trailer(&self, writer: &mut Writer, part_bytes: usize) -> Progress {
         encode_sessions(writer, &self.sessions);
-        encode_history(writer, &self.history);
+        encode_history_header(writer, &self.history);
+        self.encode_changes(writer, self.history.compacted_revision(), part_bytes)
+    }
+
+    fn encode_changes(&self, writer: &mut Writer, after: u64, part_bytes: usize) -> Progress {
+        for change in self.history.changes_after(after).into_iter().flatten() {
+            encode_events(writer, &change.events);
+            if writer.len() >= part_bytes {
+                return Progress::HistoryThrough(change.revision);
+            }
+        }
         writer.raw(&self.digest().0.to_be_bytes());
+        Progress::Finished
     }
 
     /// Decodes a snapshot.
@@ -243,6 +254,8 @@ enum Progress {
     NotStarted,
     /// All entries up to and including this key have been encoded.
     EncodedThrough(QualifiedKey),
+    /// All but the changes after this revision has been encoded.
+    HistoryThrough(u64),
     Finished,
 }
 
@@ -260,6 +273,14 @@ impl Iterator for SnapshotParts {
             Progress::EncodedThrough(key) => {
                 Bound::Excluded(KeyRef { keyspace: key.keyspace(), key: key.key().as_bytes() })
             }
+            Progress::HistoryThrough(revision) => {
+                self.progress = self.state_machine.encode_changes(
+                    &mut writer,
+                    *revision,
+                    limit!(SNAPSHOT_PART_BYTES),
+                );
+                return Some(writer.finish());
+            }
             Progress::Finished => return None,
         };
 
@@ -267,10 +288,7 @@ impl Iterator for SnapshotParts {
         let resume_after = encode_entries(&mut writer, &self.state_machine.entries, start);
         self.progress = match resume_after {
             Some(key) => Progress::EncodedThrough(key),
-            None => {
-                self.state_machine.encode_trailer(&mut writer);
-                Progress::Finished
-            }
+            None => self.state_machine.encode_trailer(&mut writer, limit!(SNAPSHOT_PART_BYTES)),
         };
         Some(writer.finish())
     }
@@ -376,13 +394,6 @@ fn decode_cached_results(reader: &mut Reader) -> Decoded<OrdMap<u64, CachedResul
 fn encode_history_header(writer: &mut Writer, history: &History) {
     writer.unsigned(history.compacted_revision());
     writer.count(history.iter().len());
-}
-
-fn encode_history(writer: &mut Writer, history: &History) {
-    encode_history_header(writer, history);
-    for change in history.iter() {
-        encode_events(writer, &change.events);
-    }
 }
 
 /// Decodes the history of recent changes, which must end at `current_revision`.

@@ -86,9 +86,9 @@ impl Quota {
             && adds_data()
         {
             return Err(ForwardRejection::Refused(format!(
-                "{FULL}: the node has {} bytes of data, and this write would pass its quota of {quota}; \
+                "{FULL}: the node has {} bytes of data, and {put_bytes} more would pass its quota of {quota}; \
                  delete entries, {remedy}, or move data to a store.sql",
-                usage.data
+                usage.data + self.proposed_bytes
             )));
         }
         let Some(disk) = self.disk else { return Ok(()) };

@@ -307,6 +307,18 @@ impl<D: Disk> Storage<D> {
         })
     }
 
+    /// Returns the index for a compaction that the node will not ask for.
+    ///
+    /// An older snapshot stays after one from the leader, and after a process has ended before its
+    /// compaction. The quota leaves no room for three.
+    #[cfg(feature = "node")]
+    pub(crate) fn missed_compaction(&self) -> Option<u64> {
+        // A log that has yet to be reset to the snapshot keeps its segments.
+        let index =
+            if self.wal.pending_snapshot.is_some() { 0 } else { self.newest_snapshot_index() };
+        (self.snapshot_indexes.len() > 1).then_some(index)
+    }
+
     /// Asks the disk for its room, which other programs change too.
     #[cfg(feature = "node")]
     pub(crate) fn measure_room(&mut self) {

@@ -52,7 +52,7 @@ pub(super) struct Wal {
     ///
     /// The snapshot was saved, but the log entries that it replaces were not discarded yet. The
     /// next write discards them.
-    pending_snapshot: Option<Position>,
+    pub pending_snapshot: Option<Position>,
     /// True if a batch was written and is not durable yet.
     has_unsynced_batch: bool,
     /// True if the next log file is already preallocated (filled with zeros).

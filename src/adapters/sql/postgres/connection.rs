@@ -18,7 +18,9 @@ use super::failure::{Failure, may_be_tls_mismatch};
 use super::options::{Address, PostgresOptions, SslMode};
 use super::report::Stage;
 use super::tls::Tls;
+use crate::adapters::sql::from_bigint;
 use crate::adapters::sql::versions::Decision;
+use crate::core::types::clock::UnixMillis;
 use crate::core::types::error::Error;
 use crate::core::types::limits::POSTGRES_STATEMENTS_MAX;
 
@@ -247,3 +249,8 @@ const CLOSE_STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time without traffic after which the operating system checks whether the server still responds.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
+
+/// Returns the time at which an entry expires. Negative times count as 0.
+pub(super) fn to_deadline(ms: Option<i64>) -> Option<UnixMillis> {
+    ms.map(from_bigint)
+}

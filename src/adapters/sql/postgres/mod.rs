@@ -55,8 +55,9 @@ use self::runtime::Background;
 use self::statements::PayloadType;
 use self::transaction::BoundTransaction;
 use super::range::KeyRange;
+use super::schema::Versions;
 use super::schema::{Dialect, TableNames, is_schema_mismatch};
-use super::versions::{Decision, Transaction, Versions};
+use super::versions::{Decision, Transaction};
 use super::{Identifier, TableOptions, payload, to_bigint};
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
@@ -327,7 +328,7 @@ impl PostgresTable {
         // The statement returns the time at which the entry expires, if there is a time to live.
         match answer.rows.first() {
             None => Ok(None),
-            Some(row) => Ok(rows::to_deadline(column(row, 0)?)),
+            Some(row) => Ok(connection::to_deadline(column(row, 0)?)),
         }
     }
 

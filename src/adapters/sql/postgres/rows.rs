@@ -7,14 +7,14 @@ use std::sync::Arc;
 use tokio_postgres::Row;
 
 use super::access::{Parameter, Query};
-use super::connection::column;
+use super::connection::{column, to_deadline};
 use super::describe::TableInfo;
 use super::scan::Scan;
 use super::statements::{PAGE_PAYLOADS_BYTES_MAX, PayloadType};
 use crate::adapters::sql::payload::{self, JsonColumn};
 use crate::adapters::sql::range::KeyRange;
+use crate::adapters::sql::row;
 use crate::adapters::sql::versions::to_version;
-use crate::adapters::sql::{from_bigint, row};
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read};
@@ -88,11 +88,6 @@ pub(super) fn to_page(table: &TableInfo, query: &ListQuery, rows: &[Row]) -> Res
     page.found.has_more =
         usize::try_from(match_count).is_ok_and(|count| count > page.found.items.len());
     Ok(page)
-}
-
-/// Returns the time at which an entry expires. Negative times count as 0.
-pub(super) fn to_deadline(ms: Option<i64>) -> Option<UnixMillis> {
-    ms.map(from_bigint)
 }
 
 /// Builds an entry from the columns that start at `index`: payload, its length, deadline, epoch, revision.

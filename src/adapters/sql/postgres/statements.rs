@@ -15,7 +15,8 @@ use std::sync::Arc;
 
 use crate::adapters::sql::range::KeyRange;
 use crate::adapters::sql::schema::TableNames;
-use crate::adapters::sql::versions::{Versions, version_columns};
+use crate::adapters::sql::schema::Versions;
+use crate::adapters::sql::versions::version_columns;
 use crate::core::types::limits::{KEY_BYTES_MAX, PAGE_BYTES_MAX, PAYLOAD_BYTES_MAX, TTL_MS_MAX};
 
 /// Maximum size of the JSON payloads that the server sends for one page, exceeded by one row at most.

@@ -11,9 +11,8 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-use super::connection::{Answer, Connection, column};
+use super::connection::{Answer, Connection, column, to_deadline};
 use super::failure::Failure;
-use super::rows::to_deadline;
 use super::statements::TransactionStatements;
 use crate::adapters::sql::versions::{Decision, Found, Transaction, empty_counter};
 use crate::adapters::sql::{SqlClock, from_bigint};

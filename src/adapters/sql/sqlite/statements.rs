@@ -8,8 +8,9 @@
 //! has another collation.
 
 use crate::adapters::sql::SqlClock;
+use crate::adapters::sql::schema::Versions;
 use crate::adapters::sql::schema::{KeyLimit, TableNames};
-use crate::adapters::sql::versions::{Versions, version_columns};
+use crate::adapters::sql::versions::version_columns;
 use crate::core::types::limits::TTL_MS_MAX;
 
 /// Names, SQL statements and limits of an open table.

@@ -115,7 +115,8 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
         channel: &mut mpsc::UnboundedReceiver<DiskWork>,
     ) -> Result<(), String> {
         // We move work from the channel into a backlog, where we can look ahead and merge writes.
-        let mut backlog = VecDeque::new();
+        let mut backlog =
+            VecDeque::from_iter(self.storage.get().missed_compaction().map(DiskWork::Compact));
         loop {
             if backlog.is_empty() {
                 // Wait for more work. We're done once the channel is closed.
@@ -136,7 +137,11 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
                 backlog.push_back(work);
             }
             if let Some(work) = DiskWork::pop_merged(&mut backlog) {
+                let installs = matches!(&work, DiskWork::Write(it) if it.snapshot.is_some());
                 self.execute(work).await?;
+                if installs && let Some(index) = self.storage.get().missed_compaction() {
+                    backlog.push_front(DiskWork::Compact(index));
+                }
             }
             if self.next_measurement.as_ref().is_some_and(|it| it.deadline() <= Instant::now()) {
                 self.measure_room().await?;

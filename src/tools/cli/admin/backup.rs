@@ -38,9 +38,11 @@ pub async fn backup(args: BackupArgs) -> Result<Exit> {
             warn_about_left_out_stores(&config);
             // In a wrong working directory, an empty backup would replace a good one.
             let raft = &cluster_of(&config)?.raft;
-            if raft.role == RaftRole::Server && !system::is_folder(&raft.data_dir) {
+            if raft.role == RaftRole::Server
+                && !system::is_folder(&super::restore::raft_folder(&raft.data_dir))
+            {
                 return Err(Error::invalid(format!(
-                    "there is no data folder {}; name the configuration with --config, or the \
+                    "there is no data folder {} with Raft or CRDT stores; name the configuration with --config, or the \
                      cluster with --cluster",
                     raft.data_dir.display()
                 )));

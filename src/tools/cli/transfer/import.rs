@@ -133,7 +133,12 @@ impl Import {
                     Some(Value::Integer(index @ 1..)) => batch.lines.get(*index as usize - 1),
                     _ => None,
                 };
-                error.context(format_args!("line {}", line.unwrap_or(&batch.lines[0])))
+                match (line, &batch.lines[..]) {
+                    (None, [first, .., last]) => {
+                        error.context(format_args!("lines {first} to {last}, as one write"))
+                    }
+                    _ => error.context(format_args!("line {}", line.unwrap_or(&batch.lines[0]))),
+                }
             })?;
             self.written += batch.entries.len();
         }
