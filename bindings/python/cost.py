@@ -11,6 +11,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 ROUNDS = 9
@@ -58,6 +59,10 @@ def script(system: str, folder: Path) -> float:
     return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
 
 
+def in_own_process(code: str, system: str, folder: Path) -> float:
+    return float(run(system, folder, WRITE + code))
+
+
 def get_from_other_process(system: str, folder: Path) -> float:
     code = WRITE + "print(flush=True); start = time.process_time(); sys.stdin.read(); print(time.process_time() - start)"
     with subprocess.Popen(command(system, code), cwd=folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as owner:
@@ -71,9 +76,9 @@ WORK: list[tuple[str, int, str, float, Callable[[str, Path], float]]] = [
     ("folder with one key", 0, "kB", 1e-3, folder_size),
     ("a script that opens, writes one key and ends", 0, "ms", 1e3, script),
     ("the same on 100,000 keys", 100_000, "ms", 1e3, script),
-    ("get, in the process with the node", 1000, "µs", 1e6, lambda *it: float(run(*it, WRITE + GET))),
+    ("get, in the process with the node", 1000, "µs", 1e6, partial(in_own_process, GET)),
     ("get, in another process", 1000, "µs", 1e6, get_from_other_process),
-    ("durable set", 1000, "µs", 1e6, lambda *it: float(run(*it, WRITE + "each(1000, lambda key: store.set(key, value()))"))),
+    ("durable set", 1000, "µs", 1e6, partial(in_own_process, "each(1000, lambda key: store.set(key, value()))")),
 ]
 
 

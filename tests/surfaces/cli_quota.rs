@@ -52,8 +52,8 @@ done"#;
 #[test]
 #[cfg(target_os = "linux")]
 fn node_with_full_memory_starts_again_and_deletes() {
-    let script = format!("export TOKIO_WORKER_THREADS=2; ulimit -d 200000; {FILL_TWICE}");
-    assert_full(&shell(&[], &script), 400..500, "more memory");
+    let script = format!("export TOKIO_WORKER_THREADS=2; ulimit -d 260000; {FILL_TWICE}");
+    assert_full(&shell(&[], &script), 550..650, "more memory");
 }
 
 #[test]

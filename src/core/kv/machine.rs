@@ -314,10 +314,10 @@ impl StateMachine {
         self.entries.expiring_len()
     }
 
-    /// Returns an estimate of the memory that the entries take, in bytes.
+    /// Returns an estimate of the memory that the entries take in bytes, and their number.
     #[cfg(feature = "raft")]
-    pub(crate) const fn data_bytes(&self) -> u64 {
-        self.entries.data_bytes
+    pub(crate) fn data_size(&self) -> (u64, u64) {
+        (self.entries.data_bytes, self.entries.len() as u64)
     }
 
     /// Returns a close estimate of [`StateMachine::snapshot_len`], in constant time.
@@ -326,7 +326,7 @@ impl StateMachine {
         (self.entries.encoded_len() + self.history.encoded_len() + 64 * self.sessions.len()) as u64
     }
 
-    /// Returns true if a command would raise [`StateMachine::data_bytes`] now.
+    /// Returns true if a command would let the entries take more memory.
     #[cfg(feature = "raft")]
     pub(crate) fn grows_by(&self, command: &Command) -> bool {
         let writes = command.action.writes().iter().filter(|it| !matches!(it, Write::Check { .. }));

@@ -5,7 +5,7 @@
 //!    machine knows no quota, so members may have different ones, and data above it still opens.
 //! 2. A snapshot is due before the log takes the room that the snapshot needs, and when it would
 //!    free most of the folder.
-//! 3. While that snapshot is being saved, writes wait rather than fill the disk.
+//! 3. While that snapshot is being saved, writes wait rather than let the log outgrow the disk or the memory.
 
 use std::collections::VecDeque;
 
@@ -16,6 +16,8 @@ use crate::core::types::limits::{HISTORY_BYTES_MAX, limit};
 
 /// Most memory that is set aside for the program, the log and the recent changes, in bytes.
 const MEMORY_RESERVE_BYTES: u64 = 512 << 20;
+/// Further reserve for each entry, in bytes. Transactions can put a million small ones into the recent changes.
+const EVENT_BYTES: u64 = 250;
 /// Size up to which a put may replace an entry on the fullest disk, as a lock's renewal does, in bytes.
 const SMALL_PUT_BYTES: u64 = 4 << 10;
 /// Space that a snapshot must free to be worth its cost, in bytes.
@@ -38,6 +40,7 @@ pub(crate) struct Quota {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
     pub data: u64,
+    pub entry_count: u64,
     pub next_snapshot: u64,
     pub saved_snapshot: u64,
     pub is_saving: bool,
@@ -46,11 +49,12 @@ pub(crate) struct Usage {
 
 impl Quota {
     /// Returns the quota in bytes, and how to raise it.
-    pub fn limit(&self, has_peers: bool) -> Option<(u64, &'static str)> {
+    pub fn limit(&self, usage: Usage) -> Option<(u64, &'static str)> {
         // A start holds the snapshot beside the data. A follower that gets a snapshot also has its
         // old data. The allocator adds up to a quarter to the data.
         let of_memory = |bytes: u64| {
-            (bytes - MEMORY_RESERVE_BYTES.min(bytes / 2)) / if has_peers { 14 } else { 9 } * 4
+            let reserve = MEMORY_RESERVE_BYTES.min(bytes / 2 + EVENT_BYTES * usage.entry_count);
+            bytes.saturating_sub(reserve) / if usage.has_peers { 14 } else { 9 } * 4
         };
         // The disk holds two snapshots with their recent changes, and an eighth is for the log.
         let history = limit!(HISTORY_BYTES_MAX) as u64 / 8 * 9;
@@ -71,7 +75,7 @@ impl Quota {
     ///
     /// The other members may have more room, so such a node leaves the decisions to them.
     pub fn is_outgrown(&self, usage: Usage) -> bool {
-        self.limit(usage.has_peers).is_some_and(|(quota, _)| usage.data - usage.data / 16 > quota)
+        self.limit(usage).is_some_and(|(quota, _)| usage.data - usage.data / 16 > quota)
     }
 
     /// Decides on a command whose puts have this size. `adds_data` compares them with what they replace.
@@ -81,7 +85,7 @@ impl Quota {
         put_bytes: u64,
         adds_data: impl FnOnce() -> bool,
     ) -> Result<(), ForwardRejection> {
-        if let Some((quota, remedy)) = self.limit(usage.has_peers)
+        if let Some((quota, remedy)) = self.limit(usage)
             && usage.data + self.proposed_bytes + put_bytes > quota
             && adds_data()
         {
@@ -98,8 +102,9 @@ impl Quota {
             let why = format!("{FULL}: the next snapshot would not fit; {FREE_THE_DISK}");
             return Err(ForwardRejection::Refused(why));
         }
-        let is_log_full = disk.log + unapplied > room_for_log(disk, usage) / 4 * 3;
-        if is_log_full && (usage.is_saving || self.proposed_bytes > 0) {
+        let fills_disk = disk.log + unapplied > room_for_log(disk, usage) / 4 * 3;
+        let fills_memory = (disk.full_segments + unapplied) / 2 > self.log_bytes_max();
+        if (fills_disk || fills_memory) && (usage.is_saving || self.proposed_bytes > 0) {
             return Err(ForwardRejection::Busy);
         }
         Ok(())
@@ -118,7 +123,7 @@ impl Quota {
 
     /// Returns the size of the log that a start can hold in memory, in bytes.
     pub(super) fn log_bytes_max(&self) -> u64 {
-        self.memory_bytes.map_or(u64::MAX, |bytes| bytes / 16)
+        self.memory_bytes.map_or(u64::MAX, |bytes| bytes / 24)
     }
 
     /// Returns true if a snapshot fits on the disk. A failed one would stop the node.
@@ -126,14 +131,16 @@ impl Quota {
         self.disk.is_none_or(|disk| disk.log <= room_for_log(disk, usage))
     }
 
-    /// Returns true if a snapshot should free space on the disk.
+    /// Returns true if a snapshot should free space on the disk, or shorten the log that a start reads.
     pub(super) fn needs_snapshot(&self, usage: Usage) -> bool {
         let Some(disk) = self.disk else { return false };
         let removable = usage.saved_snapshot + disk.full_segments;
         let is_tight = disk.log > room_for_log(disk, usage) / 2;
         let frees_some =
             disk.full_segments > 0 || usage.saved_snapshot / 8 * 7 > usage.next_snapshot;
-        is_tight && frees_some || removable > 4 * usage.next_snapshot + WORTH_FREEING_BYTES
+        is_tight && frees_some
+            || removable > 4 * usage.next_snapshot + WORTH_FREEING_BYTES
+            || disk.full_segments > self.log_bytes_max()
     }
 }
 

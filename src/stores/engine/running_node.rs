@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 
 use super::node_folders::{KnownFolders, NodeFolders};
 use super::node_options::node_options;
-use crate::adapters::storage_fs::{FolderLock, FsDisk};
+use crate::adapters::storage_fs::{FolderLock, FsDisk, has_snapshot};
 use crate::core::types::error::{Error, Result};
 #[cfg(feature = "http")]
 use crate::network::http::{HttpListener, HttpServer};
@@ -104,8 +104,13 @@ impl RunningNode {
         tokio::spawn(watch_folders(handle.clone(), locks.clone()));
         let serve = |socket| LocalServer::start(socket, handle.clone(), options.name.clone());
         let has_peers = options.membership.socket_addr().is_some();
+        let local_server = socket.map(serve);
+        // Decoding much data takes longer than the timeout of a call, so each short command would fail.
+        if !has_peers && has_snapshot(&folders.raft_dir) {
+            _ = handle.published().wait_for(|it| it.applied > 0 || it.stopped.is_some()).await;
+        }
         Ok(Ok(Self {
-            local_server: socket.map(serve),
+            local_server,
             #[cfg(feature = "http")]
             http: listener.map(|listener| listener.serve(handle.clone(), Some(folders.raft_dir))),
             node,

@@ -259,8 +259,10 @@ impl Node {
     }
 
     pub(crate) fn usage(&self) -> Usage {
+        let (data, entry_count) = self.machine.data_size();
         Usage {
-            data: self.machine.data_bytes(),
+            data,
+            entry_count,
             next_snapshot: self.machine.snapshot_bytes(),
             saved_snapshot: self.snapshots.newest_size,
             is_saving: self.snapshots.save_in_progress.is_some(),

@@ -15,7 +15,7 @@ impl RunningMember {
     /// Updates the metrics of the quota, and warns once when the data passes nine tenths of it.
     pub(super) fn report_quota(&mut self) {
         let (usage, metrics) = (self.node.usage(), &self.driver.metrics);
-        let quota = self.node.quota.limit(usage.has_peers).map_or(u64::MAX, |(bytes, _)| bytes);
+        let quota = self.node.quota.limit(usage).map_or(u64::MAX, |(bytes, _)| bytes);
         metrics.data_bytes.store(usage.data, Ordering::Relaxed);
         metrics.quota_bytes.store(quota, Ordering::Relaxed);
         let was_nearly_full = self.is_nearly_full;
