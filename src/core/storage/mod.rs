@@ -319,6 +319,12 @@ impl<D: Disk> Storage<D> {
         (self.snapshot_indexes.len() > 1).then_some(index)
     }
 
+    /// Keeps segments small for a process with little memory, because a start reads each as a whole.
+    #[cfg(feature = "node")]
+    pub(crate) fn fit_into_memory(&mut self, bytes: u64) {
+        self.wal.limit_segments(bytes / 64);
+    }
+
     /// Asks the disk for its room, which other programs change too.
     #[cfg(feature = "node")]
     pub(crate) fn measure_room(&mut self) {

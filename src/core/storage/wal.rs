@@ -35,6 +35,7 @@ pub(super) struct Wal {
     sectors_per_new_segment: u32,
     /// Size to which the folder could grow when it was last measured, in bytes.
     pub room: Option<u64>,
+    removed_bytes: u64,
     /// Segments of the log, oldest first. Batches are written to the last one.
     segments: VecDeque<Segment>,
     /// File name of the last segment.
@@ -182,12 +183,22 @@ impl Wal {
     }
 
     /// Returns half the size of the log, so that a small log has small files and a large one few.
+    ///
+    /// Segments that this process has removed still count, because each change of segments takes several syncs.
     fn next_segment_sectors(&self) -> u32 {
-        let bytes = (self.bytes().0 / 2).min(self.room.unwrap_or(u64::MAX) / 128);
+        let bytes =
+            ((self.bytes().0 + self.removed_bytes) / 2).min(self.room.unwrap_or(u64::MAX) / 128);
         let unit = limit!(SEGMENT_BYTES_MIN) as u64;
         crossed!(SEGMENT_BYTES_MIN, bytes >= 2 * unit);
         let sectors = (bytes / unit).max(1) * unit / SECTOR_BYTES as u64;
         sectors.min(self.sectors_per_new_segment.into()) as u32
+    }
+
+    #[cfg(feature = "node")]
+    pub fn limit_segments(&mut self, bytes: u64) {
+        let bytes = sector_offset(self.sectors_per_new_segment)
+            .min(bytes.next_multiple_of(SEGMENT_BYTES_MIN as u64));
+        self.sectors_per_new_segment = sectors_per_segment(bytes as usize);
     }
 
     /// Returns the size of all segments, and of those before the last, in bytes.
@@ -213,6 +224,7 @@ impl Wal {
                 break;
             }
             remove_segment_durably(disk, self.segments[0].number)?;
+            self.removed_bytes += sector_offset(self.segments[0].sectors);
             self.segments.pop_front();
         }
         Ok(())

@@ -223,7 +223,8 @@ impl RunningMember {
             if configured != Some(u64::MAX) {
                 storage.measure_room();
                 (quota.configured_bytes, quota.disk) = (configured, storage.space());
-                quota.memory_bytes = system::memory_bytes();
+                quota.memory_bytes =
+                    system::memory_bytes().inspect(|it| storage.fit_into_memory(*it));
             }
             (raft::Node::start(&own, raft, recovered, seed, now, is_observed, quota), storage)
         });
