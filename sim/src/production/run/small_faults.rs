@@ -46,6 +46,9 @@ impl Run {
     ///
     /// No call may fail, and no node may start an election.
     pub(super) async fn expect_tolerance_of_small_faults(&mut self) -> Result<(), Violation> {
+        // The simulator has just set all clocks. A leader that still has older readings of the others
+        // takes its own for wrong, and transfers its role.
+        self.let_nodes_react().await?;
         let election_count_before = self.count_elections();
         self.check_calls_over_cut_connections().await?;
         self.check_pauses_cause_no_election(election_count_before).await?;
@@ -103,7 +106,10 @@ impl Run {
         sleep(pause).await;
         self.shared.lock().resume(host_index);
 
-        // Give the nodes time to react to the pause, for example by starting an election.
+        self.let_nodes_react().await
+    }
+
+    async fn let_nodes_react(&mut self) -> Result<(), Violation> {
         let time_slot_count = REACTION_TIME_MS / TIME_SLOT.as_millis();
         for _ in 0..time_slot_count {
             self.run_cluster_briefly().await?;
