@@ -68,19 +68,17 @@ class Lmdb:
 
 def local_stores(folder: Path) -> list[dict[str, Any]]:
     """Returns groups of stores with the same durability. The first of each is diskcache."""
-    entries: list[dict[str, Any]] = [{"name": "raft", "kind": "store.kv.raft", "namespace": "raft"}]
+    entries: list[dict[str, Any]] = []
     for mode in ("full", "normal"):
         entries += [
             {"name": f"{mode}_db", "kind": "db.sql.sqlite", "file": f"{mode}.db", "synchronous": mode},
             {"name": mode, "kind": "store.sql", "database": f"app:{mode}_db", "table_name": "kv", "create_table": True},
         ]
-    cluster = {"enabled": True, "name": "local", "raft": {"data_dir": "raft"}}
-    (folder / "local.yaml").write_text(json.dumps({"version": "1.0", "namespace": "app", "entries": entries, "cluster": cluster}))
+    (folder / "local.yaml").write_text(json.dumps({"version": "1.0", "namespace": "app", "entries": entries}))
     engine = plimsoll.open(folder / "local.yaml")
     synced = {
         "diskcache, `sqlite_synchronous=2`": diskcache.Cache(str(folder / "synced"), sqlite_synchronous=2),
         "lmdb": Lmdb(folder / "lmdb"),
-        "Raft store, one node": engine.store("app:raft"),
         "SQL store": engine.store("app:full"),
     }
     return [
