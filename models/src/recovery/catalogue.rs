@@ -27,7 +27,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
     NamedModel {
         name: RECOVERY,
         about: "a node writes its log and snapshots; it crashes, and the power fails",
-        standard: scope(Bounds { snapshots: 2, ..TWO_CRASHES }, 151_149),
+        standard: scope(Bounds { snapshots: 2, ..TWO_CRASHES }, 151_641),
         deep: scope(Bounds { batches: 3, snapshots: 2, ..TWO_CRASHES }, 2_200_510),
     },
     NamedModel {
