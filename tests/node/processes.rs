@@ -425,3 +425,32 @@ fn damage(from: &Path, to: &Path) {
     bytes[middle] ^= 1;
     fs::write(to, bytes).unwrap();
 }
+
+#[test]
+fn leader_above_its_quota_hands_over_once() {
+    let mut processes = Processes::made();
+    processes.edit(0, |line| match line {
+        "  raft:" => format!("{line}\n    quota: 2kB"),
+        _ => line.to_owned(),
+    });
+    processes.run_all();
+    processes.lead(1);
+    processes.succeed(1, &["set", "deployments", "large", &"x".repeat(10_000)]);
+    processes.become_equal();
+
+    let victories = || processes.log(0).matches("has won the election").count();
+    let before = victories();
+    processes.wait(PATIENCE, || match victories() > before {
+        true => Ok(()),
+        false => {
+            let (_, output) = processes.cli(&["member", "transfer-leader", "n1"]);
+            std::thread::sleep(Duration::from_secs(1));
+            Err(output)
+        }
+    });
+    processes.succeed(0, &["set", "deployments", "forwarded", "1"]);
+
+    processes.lead(0);
+    let (is_written, output) = processes.cli_at([0], &["set", "deployments", "rejected", "1"]);
+    assert!(!is_written && output.contains("the store is full"), "{output}");
+}

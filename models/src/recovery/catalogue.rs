@@ -28,7 +28,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
         name: RECOVERY,
         about: "a node writes its log and snapshots; it crashes, and the power fails",
         standard: scope(Bounds { snapshots: 2, ..TWO_CRASHES }, 151_641),
-        deep: scope(Bounds { batches: 3, snapshots: 2, ..TWO_CRASHES }, 2_200_510),
+        deep: scope(Bounds { batches: 3, snapshots: 2, ..TWO_CRASHES }, 2_217_591),
     },
     NamedModel {
         name: ERRORS,
@@ -40,7 +40,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
         name: FILES,
         about: "the same; the node also saves its identity and a spare segment",
         standard: scope(Bounds { crashes: 0, errors: 1, ..WITH_FILES }, 23_737),
-        deep: scope(Bounds { errors: 1, ..WITH_FILES }, 309_999),
+        deep: scope(Bounds { errors: 1, ..WITH_FILES }, 314_993),
     },
     NamedModel {
         name: DAMAGE,
