@@ -1,4 +1,4 @@
-//! Builds the results and exceptions that `src/plimsoll/_types.py` defines.
+//! Builds the results and exceptions that `_types.py` and `_errors.py` define.
 
 use std::sync::OnceLock;
 use std::thread::{self, ThreadId};
@@ -47,16 +47,29 @@ pub fn raise(failure: &Error) -> PyErr {
 
 fn types(py: Python<'_>) -> PyResult<&Py<PyModule>> {
     static TYPES: PyOnceLock<Py<PyModule>> = PyOnceLock::new();
-    TYPES.get_or_try_init(py, || py.import("plimsoll._types").map(Bound::unbind))
+    module(py, &TYPES, "plimsoll._types")
+}
+
+/// Imports outside of the cell's lock, because another thread can fork during an import.
+fn module<'a>(
+    py: Python<'_>,
+    cell: &'a PyOnceLock<Py<PyModule>>,
+    name: &str,
+) -> PyResult<&'a Py<PyModule>> {
+    if cell.get(py).is_none() {
+        _ = cell.set(py, py.import(name)?.unbind());
+    }
+    Ok(cell.get(py).expect("the cell was just set"))
 }
 
 pub fn error(py: Python<'_>, error: &Error) -> PyResult<Py<PyAny>> {
+    static ERRORS: PyOnceLock<Py<PyModule>> = PyOnceLock::new();
     let details = PyDict::new(py);
     for (name, value) in error.details() {
         details.set_item(name, to_python(py, value, &Shape::Implied)?)?;
     }
     let arguments = (error.kind().as_str(), error.message(), error.retryable(), details);
-    types(py)?.call_method1(py, "error_of_kind", arguments)
+    module(py, &ERRORS, "plimsoll._errors")?.call_method1(py, "error_of_kind", arguments)
 }
 
 pub fn entry(

@@ -28,6 +28,10 @@ type Step<'py> = (String, String, Bound<'py, PyAny>, Option<f64>, bool, Option<S
 
 #[pymethods]
 impl Store {
+    fn is_inherited(&self) -> bool {
+        self.0.is_inherited()
+    }
+
     fn info(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         results::info(py, &self.0.get().or_raise()?.0.info().or_raise()?)
     }

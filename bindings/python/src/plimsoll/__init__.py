@@ -3,24 +3,20 @@
 `plimsoll.open` is the start of the blocking API, and `plimsoll.aio.open` that of the API for asyncio.
 """
 
+import os
+from types import ModuleType
+from typing import TYPE_CHECKING
+
 from ._blocking import Engine, Lock, Store, Watch, open
-from ._types import (
+from ._errors import (
     AlreadyExists,
     Canceled,
-    Change,
-    Check,
     Conflict,
-    Delete,
-    Entry,
     Error,
-    Event,
-    Info,
     Internal,
     Invalid,
     NotFound,
-    Page,
     PermissionDenied,
-    Put,
     RateLimited,
     Timeout,
     Unavailable,
@@ -35,3 +31,25 @@ __all__ = [
 # Tracebacks and pickles then name `plimsoll.Conflict`, which stays, instead of a private module.
 for _error in (Error, *Error.__subclasses__()):
     _error.__module__ = __name__
+
+
+def _import_types() -> ModuleType:
+    import plimsoll._types
+
+    return plimsoll._types
+
+
+# A child would wait for ever for an import that another thread of its parent has begun.
+os.register_at_fork(before=_import_types)
+
+if TYPE_CHECKING:
+    from ._types import Change, Check, Delete, Entry, Event, Info, Page, Put
+else:
+
+    def __getattr__(name: str) -> object:
+        if name not in __all__:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return globals().setdefault(name, getattr(_import_types(), name))
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})

@@ -7,8 +7,10 @@ import os
 from collections.abc import Iterable
 from typing import Any
 
+import plimsoll
+
+from ._errors import Error
 from ._process import BaseLock, BaseWatch, ProcessEngine, ProcessStore
-from ._types import Change, Check, Delete, Entry, Error, Info, Page, Put, steps
 
 
 def open(config: str | os.PathLike[str] | None = None) -> Engine:
@@ -50,7 +52,7 @@ class Store:
     def __repr__(self) -> str:
         return f"<plimsoll.Store {self._store.id!r}>"
 
-    def info(self) -> Info:
+    def info(self) -> plimsoll.Info:
         """Returns the kind of the store, and what it supports."""
         return self._store.current().info()
 
@@ -59,7 +61,7 @@ class Store:
         value = self._store.current().get(key).wait()
         return default if value is None else value
 
-    def entry(self, key: str) -> Entry | None:
+    def entry(self, key: str) -> plimsoll.Entry | None:
         """Returns the value with its version and deadline, or None if the key is absent."""
         return self._store.current().entry(key).wait()
 
@@ -67,7 +69,7 @@ class Store:
         """Returns whether a key is present."""
         return self._store.current().has(key).wait()
 
-    def list(self, prefix: str = "", *, after: str | None = None, limit: int | None = None) -> Page:
+    def list(self, prefix: str = "", *, after: str | None = None, limit: int | None = None) -> plimsoll.Page:
         """Returns one page of the entries whose keys start with `prefix`: 100 by default, at most 1,000."""
         return self._store.current().list(prefix, after, limit).wait()
 
@@ -77,7 +79,7 @@ class Store:
 
     def put(
         self, key: str, value: Any, ttl: float | None = None, *, if_absent: bool = False, if_version: str | None = None
-    ) -> Entry:
+    ) -> plimsoll.Entry:
         """Writes a value and returns the new entry. A failed condition raises AlreadyExists, Conflict or NotFound.
 
         `if_version=None` is no condition: for a key that was absent, pass `if_absent=True`. Without `ttl`, the key
@@ -92,9 +94,9 @@ class Store:
         """
         return self._store.current().delete(key, if_version).wait()
 
-    def transact(self, operations: Iterable[Put | Delete | Check]) -> builtins.list[Any]:
+    def transact(self, operations: Iterable[plimsoll.Put | plimsoll.Delete | plimsoll.Check]) -> builtins.list[Any]:
         """Applies all operations or none, and returns their results. `details["index"]` of an error counts from 1."""
-        return self._store.current().transact(steps(operations)).wait()
+        return self._store.current().transact(plimsoll._import_types().steps(operations)).wait()
 
     def resolve(self, error: Error) -> Any:
         """Finishes a write to a Raft store whose outcome is unknown, at most once, and returns its result."""
@@ -116,7 +118,7 @@ class Store:
 class Watch(BaseWatch):
     """An iterator over changes, which returns each of them once and in order."""
 
-    def next(self, timeout: float | None = None) -> Change | None:
+    def next(self, timeout: float | None = None) -> plimsoll.Change | None:
         """Returns the next change, or None if the watch is closed. Every error but Timeout closes it."""
         while not (taken := self._native.take()):
             self._native.ready(timeout).wait()
@@ -125,7 +127,7 @@ class Watch(BaseWatch):
     def __iter__(self) -> Watch:
         return self
 
-    def __next__(self) -> Change:
+    def __next__(self) -> plimsoll.Change:
         if change := self.next():
             return change
         raise StopIteration

@@ -1,7 +1,8 @@
 from os import PathLike
 from typing import Any, Generic, TypeVar, final
 
-from ._types import Change, Entry, Error, Info, Page, Step
+from ._errors import Error
+from ._types import Change, Entry, Info, Page, Step
 
 __all__ = ["Call", "Config", "Engine", "Inbox", "Lock", "Store", "Watch", "begin_exit"]
 
@@ -30,6 +31,7 @@ class Engine:
 
 @final
 class Store:
+    def is_inherited(self) -> bool: ...
     def info(self) -> Info: ...
     def get(self, key: str) -> Call[Any]: ...
     def entry(self, key: str) -> Call[Entry | None]: ...

@@ -11,8 +11,10 @@ import warnings
 import weakref
 from contextlib import suppress
 
+import plimsoll
+
 from . import _native
-from ._types import Change, Invalid, Unavailable
+from ._errors import Invalid, Unavailable
 
 WAKER_THREAD = "plimsoll-asyncio"
 
@@ -63,14 +65,12 @@ class ProcessStore:
     def __init__(self, engine: ProcessEngine, id: str) -> None:
         self.engine = engine
         self.id = id
-        self.pid = 0
-        self.current()
+        self.native = engine.current().store(id).wait()
 
     def current(self) -> _native.Store:
-        """Returns the store of this process. This blocks if `pid` is that of another one."""
-        if self.pid != os.getpid():
+        """Returns the store of this process. This blocks if `native` is that of another one."""
+        if self.native.is_inherited():
             self.native = self.engine.current().store(self.id).wait()
-            self.pid = os.getpid()
         return self.native
 
 
@@ -89,7 +89,7 @@ class BaseWatch:
         """Ends the watch, also for those who wait for its next change."""
         self._native.close()
 
-    def _deliver(self, change: Change | None) -> Change | None:
+    def _deliver(self, change: "plimsoll.Change | None") -> "plimsoll.Change | None":
         if change:
             self._position = change.revision
         return change

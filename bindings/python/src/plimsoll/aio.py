@@ -15,8 +15,9 @@ from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any, TypeVar
 
 from . import _native
+from ._errors import Error
 from ._process import WAKER_THREAD, BaseLock, BaseWatch, ProcessEngine, ProcessStore
-from ._types import Change, Check, Delete, Entry, Error, Info, Page, Put, steps
+from ._types import Change, Check, Delete, Entry, Info, Page, Put, steps
 
 __all__ = ["Engine", "Lock", "Store", "Watch", "open"]
 
@@ -132,7 +133,7 @@ class Store:
         return f"<plimsoll.aio.Store {self._store.id!r}>"
 
     async def _current(self) -> _native.Store:
-        return self._store.native if self._store.pid == os.getpid() else await asyncio.to_thread(self._store.current)
+        return await asyncio.to_thread(self._store.current) if self._store.native.is_inherited() else self._store.native
 
     async def info(self) -> Info:
         return (await self._current()).info()
