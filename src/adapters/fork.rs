@@ -20,10 +20,13 @@ use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
 use std::pin::pin;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+/// Number of watched forks that have led to this process. Asking the system for the process id would
+/// take a third of a read.
+static GENERATION: AtomicU32 = AtomicU32::new(0);
 static IS_FORKING: AtomicBool = AtomicBool::new(false);
 /// Number of threads inside a delay.
 static DELAYING_THREADS: AtomicUsize = AtomicUsize::new(0);
@@ -165,22 +168,22 @@ impl<T: Send> Clear for Mutex<Option<T>> {
     }
 }
 
-/// Object that only the process that has created it drops.
+/// Object that only the process that has created it drops. It needs [`watch_forks`].
 ///
 /// In a child, its destructor could wait for a thread that does not exist.
 #[derive(Clone)]
 pub(crate) struct Local<T> {
     object: Option<T>,
-    process: u32,
+    generation: u32,
 }
 
 impl<T> Local<T> {
     pub(crate) fn new(object: T) -> Self {
-        Self { object: Some(object), process: std::process::id() }
+        Self { object: Some(object), generation: GENERATION.load(SeqCst) }
     }
 
     pub(crate) fn is_inherited(&self) -> bool {
-        self.process != std::process::id()
+        self.generation != GENERATION.load(SeqCst)
     }
 
     pub(crate) const fn get_const(&self) -> &T {
@@ -271,6 +274,7 @@ mod handlers {
     }
 
     extern "C" fn in_child() {
+        super::GENERATION.fetch_add(1, SeqCst);
         if let Ok(mut marked) = MARKED_FILES.try_lock() {
             let files = std::mem::ManuallyDrop::new(std::mem::take(&mut *marked));
             // Each number stays in use, because its owner still believes that it is open.

@@ -380,7 +380,7 @@ async fn five_hundred_idle_clients_do_not_delay_others() {
 /// Starts a fake node that greets, reads one request and responds with `frames`.
 ///
 /// Returns the node's task, which yields the connection after the last frame, and its address.
-async fn false_node(frames: Vec<Vec<u8>>) -> (JoinHandle<Connection>, String) {
+pub async fn false_node(frames: Vec<Vec<u8>>) -> (JoinHandle<Connection>, String) {
     let secret = Secret::from_bytes([7; 32]);
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -400,7 +400,7 @@ async fn false_node(frames: Vec<Vec<u8>>) -> (JoinHandle<Connection>, String) {
     (node, address)
 }
 
-fn options_of(addresses: Vec<String>) -> ClientOptions {
+pub fn options_of(addresses: Vec<String>) -> ClientOptions {
     ClientOptions { addresses, secret: Secret::from_bytes([7; 32]), name: "c".into() }
 }
 

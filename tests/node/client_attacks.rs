@@ -22,12 +22,12 @@ fn greeting() -> Greeting {
     Greeting { role: Role::Client, cluster: None, id: None, name, address }
 }
 
-async fn connection(cluster: &Cluster) -> Connection {
+pub async fn connection(cluster: &Cluster) -> Connection {
     connect(&cluster.clients[0], &cluster.nodes.secret, &greeting(), PATIENCE).await.unwrap()
 }
 
 /// A request for the record of `app`/`k`, with 20 s of time.
-fn record_request(id: u8) -> Vec<u8> {
+pub fn record_request(id: u8) -> Vec<u8> {
     [&[1, id, 0xa0, 0x9c, 0x01, 1, 5][..], b"app\0k"].concat()
 }
 

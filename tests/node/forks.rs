@@ -49,13 +49,14 @@ impl Other {
 }
 
 #[test]
-fn child_gets_errors_and_leaves_the_lock_to_its_parent() {
+pub fn child_gets_errors_and_leaves_the_lock_to_its_parent() {
     let folder = TempDir::new().unwrap();
     let engine = Plimsoll::open(Config::builtin(folder.path())).unwrap();
     let jobs = engine.store("app:deployments").unwrap();
     let mut lock = Some(jobs.lock("nightly", LockOptions::default()).unwrap());
     let mut watch = jobs.watch(&WatchQuery::default()).unwrap();
     Other::fork(|_| {
+        assert!(engine.is_inherited());
         let lock = lock.take().unwrap();
         for error in [
             jobs.set("k", 1, None).unwrap_err(),

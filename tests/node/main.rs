@@ -39,6 +39,8 @@ mod processes_lock;
 #[cfg(deliberate_bugs)]
 mod replica_mutants;
 mod replicas;
+#[cfg(target_os = "linux")]
+mod shortcuts;
 mod silent_network;
 mod transport;
 mod transport_attacks;

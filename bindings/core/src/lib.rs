@@ -6,7 +6,6 @@ mod watch;
 
 use std::mem;
 use std::path::{Path, absolute};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use plimsoll::config::LoadOptions;
@@ -50,26 +49,10 @@ pub fn load_config(path: Option<&Path>) -> Result<Config> {
 pub fn open(config: Config) -> Result<Engine> {
     #[cfg(sqlite_locks)]
     plimsoll_separate_sqlite_locks();
-    track_process();
     let engine = blocking::Plimsoll::open(config)?;
     let runtime = engine.wait(async { Handle::current() });
     let object = engine.engine().clone();
-    Ok(Owned { parts: Some((object, Thread { runtime, engine })), process: std::process::id() })
-}
-
-/// Id of this process, once it has opened an engine. Asking the system would take a third of a read.
-static PROCESS: AtomicU32 = AtomicU32::new(0);
-
-#[expect(unsafe_code)]
-fn track_process() {
-    extern "C" fn update() {
-        PROCESS.store(std::process::id(), Ordering::Relaxed);
-    }
-    if PROCESS.load(Ordering::Relaxed) == 0 {
-        // SAFETY: the handler takes no arguments and does not unwind. It may be registered twice.
-        unsafe { libc::pthread_atfork(None, None, Some(update)) };
-    }
-    update();
+    Ok(Owned { parts: Some((object, Thread { runtime, engine })) })
 }
 
 /// Object of an engine, such as a store or a lock, which only the process that opened it may use.
@@ -79,14 +62,12 @@ fn track_process() {
 pub struct Owned<T> {
     /// None only during the drop.
     parts: Option<(T, Thread)>,
-    process: u32,
 }
 
 #[derive(Clone)]
 struct Thread {
     runtime: Handle,
     /// Keeps the runtime alive.
-    #[expect(dead_code)]
     engine: blocking::Plimsoll,
 }
 
@@ -105,13 +86,13 @@ impl<T> Owned<T> {
     /// # Errors
     /// As [`Owned::get`].
     pub fn adopt<U>(&self, object: U) -> Result<Owned<U>> {
-        Ok(Owned { parts: Some((object, self.parts()?.1.clone())), process: self.process })
+        Ok(Owned { parts: Some((object, self.parts()?.1.clone())) })
     }
 
     /// Returns true in a child of the process that opened the engine.
     #[must_use]
     pub fn is_inherited(&self) -> bool {
-        self.process != PROCESS.load(Ordering::Relaxed)
+        self.parts.as_ref().is_some_and(|(_, thread)| thread.engine.is_inherited())
     }
 
     fn parts(&self) -> Result<&(T, Thread)> {
@@ -125,7 +106,7 @@ impl<T> Owned<T> {
 
 impl<T: Clone> Clone for Owned<T> {
     fn clone(&self) -> Self {
-        Self { parts: self.parts.clone(), process: self.process }
+        Self { parts: self.parts.clone() }
     }
 }
 

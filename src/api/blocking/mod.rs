@@ -106,6 +106,12 @@ impl Plimsoll {
         &self.engine
     }
 
+    /// Returns true in a forked child of the process that has opened the engine.
+    #[must_use]
+    pub fn is_inherited(&self) -> bool {
+        self.engine.is_inherited()
+    }
+
     /// Runs a future of the async API and returns its output.
     #[track_caller]
     pub fn wait<F: Future>(&self, future: F) -> F::Output {

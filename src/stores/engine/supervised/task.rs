@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -52,7 +52,13 @@ impl Task {
                 None => Ok(self.pause().await),
             };
         }
+        // A program that exits next need not wait until each entry is freed.
+        let data = self.running().map(|it| it.node.handle().published().borrow().machine.clone());
         _ = self.stop().await;
+        self.node.change(|state| state.route = None);
+        if let Some(data) = data {
+            spawn_blocking(move || drop(data));
+        }
     }
 
     /// Lets the supervisor decide, and directs new calls accordingly.

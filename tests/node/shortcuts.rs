@@ -1,0 +1,68 @@
+//! Tests the places where a node or client saves work, and that they catch `bugs/shortcuts`.
+
+use std::time::{Duration, Instant};
+
+use plimsoll::client::Client;
+use plimsoll::storage_fs::FsDisk;
+use plimsoll::{Config, Plimsoll};
+use tokio::time;
+
+use crate::client::{false_node, options_of};
+use crate::client_attacks::{connection, record_request};
+use crate::helpers::client::{Cluster, key};
+use crate::support::nodes::PATIENCE;
+
+#[tokio::test]
+async fn short_call_times_out_before_a_long_one() {
+    let (node, address) = false_node(Vec::new()).await;
+    let client = Client::new(options_of(vec![address]));
+    let other = client.clone();
+    tokio::spawn(async move { other.has(key("long"), PATIENCE).await });
+    let _connection = node.await.unwrap();
+    let began = Instant::now();
+    client.has(key("short"), Duration::from_millis(50)).await.unwrap_err();
+    assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
+}
+
+#[tokio::test]
+async fn node_keeps_a_client_that_is_never_silent_for_long() {
+    let cluster = Cluster::founded().await;
+    let mut client = connection(&cluster).await;
+    for id in 1..=5 {
+        client.sender.push(&record_request(id)).unwrap();
+        client.sender.flush().await.unwrap();
+        while !client.receiver.receive().await.unwrap().unwrap().starts_with(&[1, id]) {}
+        time::pause();
+        time::advance(Duration::from_secs(7)).await;
+        time::resume();
+    }
+}
+
+#[tokio::test]
+async fn closed_folder_is_free_and_replays_a_log_of_several_steps() {
+    let folder = tempfile::tempdir().unwrap();
+    for round in 0..2 {
+        let engine = Plimsoll::open(Config::builtin(folder.path())).await.unwrap();
+        let store = engine.store("app:deployments").await.unwrap();
+        for number in 0..6 {
+            store.set(&format!("{round}/{number}"), "x".repeat(600_000), None).await.unwrap();
+            assert!(store.has(&format!("0/{number}")).await.unwrap());
+        }
+        engine.close().await;
+        FsDisk::open(&folder.path().join(".plimsoll/_sys/raft")).unwrap();
+    }
+}
+
+#[cfg(deliberate_bugs)]
+#[test]
+fn mutants_of_shortcuts_are_caught() {
+    use crate::support::mutants::{all_are_caught, caught};
+    let tests = [
+        closed_folder_is_free_and_replays_a_log_of_several_steps,
+        short_call_times_out_before_a_long_one,
+        node_keeps_a_client_that_is_never_silent_for_long,
+        crate::forks::child_gets_errors_and_leaves_the_lock_to_its_parent,
+    ];
+    let first_failure = || tests.iter().find_map(|test| caught(test).err()).map(|it| it.message);
+    all_are_caught(plimsoll::mutant::SHORTCUTS, first_failure);
+}
