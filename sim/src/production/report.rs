@@ -104,5 +104,6 @@ fn with_deterministic_channels<T>(seed: u64, simulate: impl FnOnce() -> T) -> T 
     let rng_seed = channels::runtime::RngSeed::from_bytes(&seed.to_le_bytes());
     let runtime = channels::runtime::Builder::new_current_thread().rng_seed(rng_seed).build();
     let runtime = runtime.expect("creating a runtime without IO cannot fail");
-    runtime.block_on(channels::task::unconstrained(async move { simulate() }))
+    // With its scheduler, the runtime would keep each task that yields, and never wake it.
+    runtime.handle().block_on(channels::task::unconstrained(async move { simulate() }))
 }
