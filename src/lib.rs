@@ -100,7 +100,8 @@ pub use self::policy::Actor;
 pub use self::store::SqlOptions;
 #[cfg(feature = "store")]
 pub use self::store::{
-    Info, Lock, LockOptions, MemoryOptions, ResolvedWrite, StoreHandle, Watch, WatchQuery,
+    Info, Lock, LockOptions, MemoryOptions, ResolvedWrite, StoreHandle, UpdateOptions, Watch,
+    WatchQuery,
 };
 pub use self::value::{Table, TableKey, Value};
 

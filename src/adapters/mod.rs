@@ -7,10 +7,13 @@
 //! | `transport` | encrypted connections that carry frames |
 //! | `sql` | SQLite and PostgreSQL |
 //! | `json`, `history` | values as JSON; the recording of histories, and their files |
+//! | `backup_file` | the file or pipe that takes a backup |
 //! | `explain` | the page of a failure |
 //! | `private_files`, `fork` | modes of new files; files that a forked child closes |
 //! | `boot_clock` | a monotonic clock that counts sleep |
 
+#[cfg(all(feature = "node", feature = "store"))]
+pub(crate) mod backup_file;
 #[cfg(any(feature = "node", feature = "store"))]
 pub(crate) mod boot_clock;
 #[cfg(feature = "explain")]

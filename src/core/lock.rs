@@ -25,6 +25,9 @@ use crate::core::types::entry::{Condition, Version};
 /// cut off from the cluster reports nothing.
 const RECHECK_MS: u64 = 10_000;
 
+/// Time before the end of its wait from which a holder no longer leaves the key to others.
+const LAST_CHANCE_MS: u64 = 50;
+
 /// Returns the time to live of a lock's entry. The store may expire an entry `early_ms` too early.
 #[must_use]
 pub const fn entry_ttl_ms(ttl_ms: u64, early_ms: u64) -> u64 {
@@ -155,6 +158,8 @@ pub struct Holder {
     is_calling: bool,
     /// End of the pause after a failed call.
     retry_at_ms: u64,
+    /// Time until which a holder without an entry lets others go first.
+    turn_at_ms: u64,
     /// Time at which the holder stops trying to remove its entry. None until the lock is released.
     quit_at_ms: Option<u64>,
 }
@@ -176,6 +181,7 @@ impl Holder {
             has_hint: false,
             is_calling: false,
             retry_at_ms: 0,
+            turn_at_ms: 0,
             quit_at_ms: None,
         }
     }
@@ -295,6 +301,18 @@ impl Holder {
         self.has_hint |= hint == Hint::MayBeGone || self.phase != Phase::Waiting;
     }
 
+    /// Lets others go first for a time, which replaces that of an earlier call.
+    ///
+    /// After a pause, or if the key `seems_taken`, the holder reads it first: a rejected put costs a log entry.
+    pub fn defer(&mut self, now_ms: u64, pause_ms: u64, seems_taken: bool) {
+        let last_chance_ms = self.give_up_at_ms.saturating_sub(LAST_CHANCE_MS);
+        self.turn_at_ms = now_ms.saturating_add(pause_ms).min(last_chance_ms);
+        let is_about_to_put = self.known == Known::Free && self.unsettled_ms.is_none();
+        if is_about_to_put && now_ms < last_chance_ms && (pause_ms > 0 || seems_taken) {
+            self.known = Known::Taken { recheck_at_ms: 0 };
+        }
+    }
+
     /// Ends the lock or the wait for it, and starts to remove the holder's entry.
     pub fn release(&mut self, now_ms: u64) {
         self.advance(now_ms);
@@ -327,8 +345,8 @@ impl Holder {
             _ if self.unsettled_ms.is_some() => (0, Request::Resolve),
             Known::Nothing => (0, Request::Read),
             Known::Free => (0, Request::Put(Condition::Absent)),
-            Known::Taken { .. } if self.has_hint => (0, Request::Read),
-            Known::Taken { recheck_at_ms } => (recheck_at_ms, Request::Read),
+            Known::Taken { .. } if self.has_hint => (self.turn_at_ms, Request::Read),
+            Known::Taken { recheck_at_ms } => (recheck_at_ms.max(self.turn_at_ms), Request::Read),
             Known::Own(version) if is_released => (0, Request::Delete(version)),
             Known::Own(_) if self.has_hint && now_ms < renew_at_ms => (0, Request::Read),
             Known::Own(version) => (renew_at_ms, Request::Put(Condition::Version(version))),

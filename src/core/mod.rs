@@ -12,7 +12,8 @@
 //! | `crdt`, `gossip` | a replica; how replicas reach each other |
 //! | `check` | the specification and the checkers of histories, which share no code with `kv` |
 //! | `supervisor` | which process runs the node of a data folder |
-//! | `lock`, `policy`, `kv_api` | the holder of a lock; permissions; the rules of Lua's `KV` |
+//! | `lock`, `lock_turns`, `update` | the holder of a lock; the order of its waiters; the retries of an update |
+//! | `policy`, `kv_api` | permissions; the rules of Lua's `KV` |
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
 pub mod check;
@@ -24,6 +25,8 @@ pub mod kv;
 pub mod kv_api;
 #[doc(hidden)]
 pub mod lock;
+#[cfg(feature = "store")]
+pub(crate) mod lock_turns;
 pub mod policy;
 #[cfg(feature = "raft")]
 pub mod raft;
@@ -31,5 +34,7 @@ pub mod storage;
 #[doc(hidden)]
 pub mod supervisor;
 pub(crate) mod types;
+#[cfg(feature = "store")]
+pub(crate) mod update;
 
 pub use types::*;

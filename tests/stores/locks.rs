@@ -158,7 +158,7 @@ fn blocking_lock_renews_itself_and_is_released_before_its_engine_ends() {
 
 /// What happens to one write of a [`Faulty`] store.
 #[derive(Clone, Copy, Debug)]
-enum Fault {
+pub enum Fault {
     /// The write has no effect, and its outcome is unknown.
     RequestLost,
     /// The write takes effect, and its outcome is unknown.
@@ -170,11 +170,11 @@ enum Fault {
 }
 
 /// Memory store in tokio's time, whose calls fail on request. It can't resolve writes.
-struct Faulty {
+pub struct Faulty {
     store: Arc<MemoryStore>,
     /// Faults of the next writes.
     faults: Mutex<VecDeque<Fault>>,
-    is_down: AtomicBool,
+    pub is_down: AtomicBool,
     /// Number of the next watches that end with an error instead of their first change.
     broken_watches: AtomicUsize,
     calls: AtomicUsize,
@@ -189,7 +189,7 @@ impl Clock for TokioClock {
 }
 
 impl Faulty {
-    fn open() -> (Arc<Self>, StoreHandle) {
+    pub fn open() -> (Arc<Self>, StoreHandle) {
         let clock = Arc::new(TokioClock(Instant::now(), RawWallClock.now()));
         let options = MemoryOptions { cleanup_interval: None, ..MemoryOptions::default() };
         let faulty = Arc::new(Self {
@@ -203,11 +203,11 @@ impl Faulty {
     }
 
     /// Returns a handle without faults.
-    fn healthy(&self) -> StoreHandle {
+    pub fn healthy(&self) -> StoreHandle {
         StoreHandle::new("app:jobs", self.store.clone())
     }
 
-    fn plan(&self, fault: Fault) {
+    pub fn plan(&self, fault: Fault) {
         self.faults.lock().unwrap().push_back(fault);
     }
 

@@ -118,6 +118,26 @@ impl Plimsoll {
         self.runtime.wait(future)
     }
 
+    /// Returns the status of the node that serves the replicated stores.
+    ///
+    /// # Errors
+    /// As [`engine::Plimsoll::status`].
+    #[cfg(feature = "node")]
+    #[track_caller]
+    pub fn status(&self) -> Result<crate::network::protocol::NodeStatus> {
+        self.runtime.try_wait(self.engine.status())
+    }
+
+    /// Writes a backup of the replicated stores, and returns the ids of the stores that it leaves out.
+    ///
+    /// # Errors
+    /// As [`engine::Plimsoll::backup`].
+    #[cfg(feature = "node")]
+    #[track_caller]
+    pub fn backup(&self, file: impl AsRef<std::path::Path>) -> Result<Vec<String>> {
+        self.runtime.try_wait(self.engine.backup(file))
+    }
+
     /// Ends background work and closes the databases. Closing again has no effect.
     #[track_caller]
     pub fn close(&self) {

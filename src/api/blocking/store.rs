@@ -10,7 +10,7 @@ use crate::core::types::entry::{
 };
 use crate::core::types::error::{Error, Result};
 use crate::core::types::value::{Shape, Value};
-use crate::stores::store::{Backend, Info, ResolvedWrite, StoreHandle, WatchQuery};
+use crate::stores::store::{Backend, Info, ResolvedWrite, StoreHandle, UpdateOptions, WatchQuery};
 
 /// A handle to a store. Its methods work like those of [`StoreHandle`], and block until they are
 /// done.
@@ -206,6 +206,68 @@ impl Store {
     #[track_caller]
     pub fn resolve(&self, error: &Error) -> Result<ResolvedWrite> {
         self.wait(self.handle.resolve(error))
+    }
+
+    /// Replaces the value of a key by a function of it, exactly once. The function must make no blocking call.
+    ///
+    /// # Errors
+    /// As [`StoreHandle::update`].
+    #[track_caller]
+    pub fn update(
+        &self,
+        key: &str,
+        options: UpdateOptions,
+        change: impl FnMut(Option<Value>) -> Result<Value>,
+    ) -> Result<Entry> {
+        self.wait(self.handle.update(key, options, change))
+    }
+
+    /// Adds to an integer, exactly once, and returns the sum.
+    ///
+    /// # Errors
+    /// As [`StoreHandle::increment`].
+    #[track_caller]
+    pub fn increment(&self, key: &str, by: i64, options: UpdateOptions) -> Result<i64> {
+        self.wait(self.handle.increment(key, by, options))
+    }
+
+    /// Returns the entry of each key, or None.
+    ///
+    /// # Errors
+    /// As [`StoreHandle::get_many`].
+    #[track_caller]
+    pub fn get_many(&self, keys: &[impl AsRef<str>]) -> Result<Vec<Option<Entry>>> {
+        self.wait(self.handle.get_many(keys))
+    }
+
+    /// Writes any number of values, in batches.
+    ///
+    /// # Errors
+    /// As [`StoreHandle::set_many`].
+    #[track_caller]
+    pub fn set_many<K: AsRef<str>, V: Into<Value>>(
+        &self,
+        items: impl IntoIterator<Item = (K, V)>,
+        ttl: Option<Ttl>,
+    ) -> Result<()> {
+        self.wait(self.handle.set_many(items, ttl))
+    }
+
+    /// Deletes any number of keys in batches, and returns how many were present.
+    ///
+    /// # Errors
+    /// As [`StoreHandle::delete_many`].
+    #[track_caller]
+    pub fn delete_many(&self, keys: &[impl AsRef<str>]) -> Result<usize> {
+        self.wait(self.handle.delete_many(keys))
+    }
+
+    /// Returns the entries whose keys start with `prefix`, as [`StoreHandle::items`]. An error is the last item.
+    pub fn items(&self, prefix: &str) -> impl Iterator<Item = Result<Entry>> {
+        let mut items = Some(self.handle.items(prefix));
+        std::iter::from_fn(move || {
+            self.wait(items.as_mut()?.next()).inspect_err(|_| items = None).transpose()
+        })
     }
 
     /// Returns a stream of changes. Skips keys that the actor may not read.

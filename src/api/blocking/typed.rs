@@ -6,8 +6,23 @@ use serde::de::DeserializeOwned;
 use super::Store;
 use crate::core::types::entry::{Entry, PutOptions, Ttl};
 use crate::core::types::error::Result;
+use crate::stores::store::UpdateOptions;
 
 impl Store {
+    /// Changes a value of the type `T` like [`Store::update`], and returns the new one.
+    ///
+    /// # Errors
+    /// As [`StoreHandle::update_as`](crate::StoreHandle::update_as).
+    #[track_caller]
+    pub fn update_as<T: Serialize + DeserializeOwned>(
+        &self,
+        key: &str,
+        options: UpdateOptions,
+        change: impl FnMut(Option<T>) -> Result<T>,
+    ) -> Result<T> {
+        self.wait(self.handle().update_as(key, options, change))
+    }
+
     /// Returns the value of a key as the type `T`, or None if the key is absent or expired.
     ///
     /// # Errors

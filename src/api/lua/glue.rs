@@ -25,8 +25,8 @@ use super::call::{
 /// Key under which Lua's registry stores the table that `glue.lua` returns.
 const GLUE_REGISTRY_KEY: &str = "plimsoll.calls";
 
-/// Name of both Lua files in a stack. Error objects omit their frames.
-const CHUNK_NAME: &str = "=[plimsoll]";
+/// Name of our Lua files in a stack. Error objects omit their frames.
+pub(super) const CHUNK_NAME: &str = "=[plimsoll]";
 
 /// Turns Rust callbacks into functions that the scripts of one Lua state can call.
 pub(super) struct FunctionFactory {

@@ -78,6 +78,7 @@ fn create_methods(lua: &Lua, functions: &FunctionFactory) -> mlua::Result<Table>
     methods.raw_set("lock", functions.create(lua, on_write_error, super::lock::acquire)?)?;
     methods.raw_set("resolve", functions.create(lua, OnError::RETURN_NIL, resolve)?)?;
     methods.raw_set("release", functions.create(lua, OnError::RETURN_NIL, release)?)?;
+    super::loops::add_methods(lua, functions, &methods)?;
     Ok(methods)
 }
 

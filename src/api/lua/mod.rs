@@ -79,6 +79,7 @@ mod integers;
 mod interrupt;
 mod json;
 mod lock;
+mod loops;
 mod memory;
 mod namespaces;
 #[cfg(feature = "lua")]

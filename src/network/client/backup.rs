@@ -44,7 +44,7 @@ impl Backup {
     /// Passes the durable CRDT stores, or else the Raft stores, to `write` while that returns true.
     ///
     /// Returns false if the node is too old to send them.
-    #[cfg(feature = "cli")]
+    #[cfg(feature = "store")]
     pub(crate) async fn download_part(
         client: &super::Client,
         is_replica: bool,

@@ -18,6 +18,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::access::ClusterAccess;
@@ -38,6 +39,15 @@ pub struct ClusterSession {
     state: Arc<Mutex<SessionState>>,
     /// Locked by the write that opens the client session. Other writes wait for it.
     opening: Arc<tokio::sync::Mutex<()>>,
+    line: Arc<Line>,
+}
+
+/// The writes that wait for room in the client session.
+#[derive(Default)]
+struct Line {
+    /// Locked by the first one.
+    front: tokio::sync::Mutex<()>,
+    has_write_ended: Notify,
 }
 
 /// Client session and the writes that [`ClusterSession::resolve`] can send again.
@@ -60,13 +70,18 @@ impl ClusterSession {
     /// Creates a session. The first write opens it in the cluster.
     #[must_use]
     pub fn new(access: ClusterAccess) -> Self {
-        Self { access, state: Arc::default(), opening: Arc::default() }
+        Self { access, state: Arc::default(), opening: Arc::default(), line: Arc::default() }
     }
 
     /// Returns the same session on another way to the cluster.
     #[cfg(feature = "store")]
     pub(crate) fn through(&self, access: ClusterAccess) -> Self {
-        Self { access, state: Arc::clone(&self.state), opening: Arc::clone(&self.opening) }
+        Self {
+            access,
+            state: Arc::clone(&self.state),
+            opening: Arc::clone(&self.opening),
+            line: Arc::clone(&self.line),
+        }
     }
 
     /// Returns the node or client that this session uses.
@@ -75,7 +90,7 @@ impl ClusterSession {
         &self.access
     }
 
-    /// Executes an action exactly once.
+    /// Executes an action exactly once. If the session is full, the write first waits for its turn.
     ///
     /// # Errors
     /// If the outcome is unknown, `details.operation` contains the id of the write for
@@ -85,7 +100,7 @@ impl ClusterSession {
         // The client session can expire at any time. Then start over in a new session.
         loop {
             self.open_if_needed(deadline).await?;
-            let Some(stamp) = self.new_stamp()? else { continue };
+            let Some(stamp) = self.wait_for_stamp(deadline).await? else { continue };
             match self.send(stamp, &action, deadline).await? {
                 SendResult::Replied(reply) => return Ok(reply),
                 SendResult::SessionExpired => {}
@@ -178,6 +193,28 @@ impl ClusterSession {
             // The write that needs the session was not sent yet.
             Err(failure) => Err(failure.to_error().with_outcome(Outcome::None)),
         }
+    }
+
+    /// Like [`ClusterSession::new_stamp`], but waits for room behind the earlier writes.
+    async fn wait_for_stamp(&self, deadline: Instant) -> Result<Option<SessionStamp>> {
+        if self.line.front.try_lock().is_ok()
+            && let Ok(stamp) = self.new_stamp()
+        {
+            return Ok(stamp);
+        }
+        let turn = async {
+            let _front = self.line.front.lock().await;
+            loop {
+                match self.new_stamp() {
+                    Ok(stamp) => return stamp,
+                    Err(_full) => self.line.has_write_ended.notified().await,
+                }
+            }
+        };
+        // A write that starts just before its deadline would end with an unknown outcome.
+        Box::pin(tokio::time::timeout(time_left(deadline) * 4 / 5, turn))
+            .await
+            .or_else(|_| self.new_stamp())
     }
 
     /// Returns the session stamp for a new write, or None if the client session has expired in the
@@ -282,6 +319,7 @@ impl Drop for FinishGuard<'_> {
         if let Some(stamp) = self.stamp {
             self.session.lock_state().client_session.finish(stamp);
         }
+        self.session.line.has_write_ended.notify_one();
     }
 }
 

@@ -81,10 +81,10 @@ use crate::core::types::error::{Error, ErrorKind, Result};
 use crate::core::types::limits::{CLIENT_BACKUPS_MAX, NODE_INBOX_MAX, limit};
 
 pub use backup::{BACKUP_HEAD, read_backup};
+#[cfg(feature = "store")]
+pub(crate) use backup::{BACKUP_HEAD_WITH_REPLICA, encode_replica_entry};
 #[cfg(feature = "cli")]
-pub(crate) use backup::{
-    BACKUP_HEAD_WITH_REPLICA, ReplicaEntry, encode_replica_entry, read_whole_backup,
-};
+pub(crate) use backup::{ReplicaEntry, read_whole_backup};
 pub use driver_inbox::DetailedStatus;
 use driver_inbox::Input;
 use events::NODE;

@@ -41,6 +41,9 @@ pub struct Config {
     grpc: Option<GrpcOptions>,
     /// `cluster.raft.quota` in bytes: None for `auto`, and the greatest number for `off`.
     pub(crate) quota: Option<u64>,
+    /// True if each valid namespace is the id of a Raft store.
+    #[cfg(feature = "node")]
+    pub(crate) has_any_store: bool,
     /// File and line of the `cluster` section, even if the cluster is disabled.
     cluster_origin: Option<Origin>,
 }
@@ -124,6 +127,11 @@ impl Config {
     #[must_use]
     pub fn skipped(&self) -> &[SkippedEntry] {
         &self.skipped
+    }
+
+    #[cfg(feature = "node")]
+    pub(super) fn with_any_store(cluster: ClusterOptions) -> Self {
+        Self { cluster: Some(cluster), has_any_store: true, ..Self::default() }
     }
 
     fn from_sources(sources: &[Source], options: &LoadOptions) -> Result<Self> {

@@ -45,9 +45,13 @@ mod source;
 mod sql;
 mod suggest;
 mod typing_hint;
+#[cfg(feature = "node")]
+mod without_file;
 mod yaml;
 
 pub use builder::ConfigBuilder;
+#[cfg(feature = "cli")]
+pub(crate) use cluster::CLIENT_PORT;
 #[cfg(feature = "node")]
 pub(crate) use cluster::default_folder;
 pub use cluster::{

@@ -46,6 +46,11 @@ pub(super) fn read(path: &Path) -> Result<Vec<Source>, Vec<Problem>> {
     let mut files = Vec::new();
     if metadata.is_dir() {
         find_index_files(path, 0, &mut files).map_err(|problem| vec![problem])?;
+        if files.is_empty() && path.join("_sys").is_dir() {
+            let message =
+                "this is a data folder, not a configuration; use open_folder, or --folder";
+            return Err(vec![problem(path, message.to_owned())]);
+        }
         if files.is_empty() {
             let message = format!(
                 "the folder has no {INDEX}, and neither has any folder below; add one, or name a \

@@ -12,7 +12,10 @@
 //! - `replicated` is such a store. It reads the files, through a `folder_cache`, while nobody serves them.
 //! - `supervised` finds or starts the node for its calls.
 //! - `node` is a client or a `running_node`, which has `node_options` and `node_folders`.
+//! - `backup` and `status_json` serve programs and the command line alike.
 
+#[cfg(feature = "node")]
+pub(crate) mod backup;
 #[cfg(feature = "node")]
 mod folder_cache;
 #[cfg(feature = "node")]
@@ -26,6 +29,8 @@ mod replicated;
 mod resources;
 #[cfg(feature = "node")]
 mod running_node;
+#[cfg(feature = "node")]
+pub(crate) mod status_json;
 #[cfg(feature = "node")]
 mod supervised;
 
@@ -44,6 +49,9 @@ use crate::stores::store::{LockContext, RawWallClock, StoreBackend, StoreHandle}
 #[cfg(feature = "node")]
 pub use node::OpenNode;
 use resources::Resources;
+
+/// Maximum number of stores in the error for an unknown one.
+const LISTED_STORES_MAX: usize = 50;
 
 /// Engine for a configuration, with the actor that uses it. Clones share the engine.
 ///
@@ -156,17 +164,26 @@ impl Plimsoll {
     /// - Any error from opening the entry.
     pub async fn store(&self, id: &str) -> Result<StoreHandle> {
         if id.is_empty() {
-            return Err(Error::invalid("the id of the store is empty; name one such as app:cache"));
+            let example = if self.config().entries().is_empty() { "jobs" } else { "app:cache" };
+            return Err(Error::invalid(format!(
+                "the id of the store is empty; name one such as {example}"
+            )));
         }
         let rights = self.rights(id);
         // Check the permission first, so that a rejection does not reveal whether the store exists.
         rights.check(Permission::Get, Subject::Whole)?;
-        let entry = self.config().entry(id).ok_or_else(|| self.unknown_store_error(id))?;
         let is_closed = self.shared.is_closed.read().await;
         if *is_closed {
             return Err(engine_closed());
         }
-        let store = self.shared.resources.store(entry).await?;
+        let store = match self.config().entry(id) {
+            Some(entry) => self.shared.resources.store(entry).await?,
+            #[cfg(feature = "node")]
+            None if self.config().has_any_store => {
+                boxed(self.shared.resources.raft_store(id)).await?
+            }
+            None => return Err(self.unknown_store_error(id)),
+        };
         let mut handle = StoreHandle::with_rights(id, store, rights);
         handle.lock_context = Arc::clone(&self.shared.lock_context);
         Ok(handle)
@@ -247,10 +264,15 @@ impl Plimsoll {
         self.shared.policies.rights(&self.actor, id)
     }
 
-    /// Returns the error for an unknown store. It suggests only ids of stores that the actor may open.
+    /// Returns the error for an unknown store. It names only ids of stores that the actor may open.
     fn unknown_store_error(&self, id: &str) -> Error {
         let suggestion = did_you_mean(id, self.store_ids());
-        Error::not_found(format!("the configuration has no store {id:?}{suggestion}"))
+        let mut ids = Vec::from_iter(self.store_ids().take(LISTED_STORES_MAX));
+        ids.extend(self.store_ids().nth(LISTED_STORES_MAX).map(|_| "and more"));
+        let ids = if ids.is_empty() { "none".to_owned() } else { ids.join(", ") };
+        Error::not_found(format!(
+            "the configuration has no store {id:?}{suggestion} (its stores: {ids})"
+        ))
     }
 }
 

@@ -459,9 +459,18 @@ impl StoreHandle {
         Ok((Self { lock_context: Arc::clone(&self.lock_context), ..handle }, key))
     }
 
-    /// Returns true if the store has watches. Needs no permission.
-    pub(super) fn has_watches(&self) -> bool {
-        self.shared.info.watch
+    /// Checks all that an update needs, before its function runs.
+    pub(super) fn for_update(&self, key: &str) -> Result<Key> {
+        self.check_released()?;
+        let key = Key::new(key)?;
+        self.check_write_permissions(Permission::KeySet, &key, Condition::Absent)?;
+        self.check_condition_supported(Condition::Absent)?;
+        Ok(key)
+    }
+
+    /// Returns the store without the checks of this handle.
+    pub(super) fn unchecked(&self) -> &Arc<dyn Store> {
+        &self.shared.store
     }
 
     /// Returns the store, or an error if the handle was released.
@@ -492,7 +501,7 @@ impl StoreHandle {
     }
 
     /// Checks the permissions for one operation of a transaction.
-    fn check_operation_permissions(&self, operation: &Operation) -> Result<()> {
+    pub(super) fn check_operation_permissions(&self, operation: &Operation) -> Result<()> {
         let key = operation.key();
         let condition = operation.condition();
         match operation {

@@ -1,13 +1,17 @@
-//! The link between an engine and its locks, which each handle of the engine carries.
+//! The link between an engine and its locks and updates, which each handle of the engine carries.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::lock_lines::Lines;
+use super::update_turns::Turns;
 use crate::core::types::limits::LOCK_RELEASE_MS_MAX;
 
-/// The part of an engine that its locks need.
+/// The part of an engine that its locks and updates need.
 pub(crate) struct LockContext {
     /// Maximum difference between the clocks of the voters.
     pub(crate) clock_bound: Duration,
@@ -15,6 +19,9 @@ pub(crate) struct LockContext {
     pub(crate) election_timeout: Duration,
     /// True once the engine closes. The task of each lock has a receiver.
     pub(super) is_closing: watch::Sender<bool>,
+    /// Lines by the id of their store.
+    lines: Mutex<BTreeMap<String, Arc<Lines>>>,
+    pub(super) updates: Turns,
 }
 
 impl Default for LockContext {
@@ -24,11 +31,18 @@ impl Default for LockContext {
             clock_bound: Duration::from_secs(10),
             election_timeout: Duration::from_secs(1),
             is_closing: watch::Sender::new(false),
+            lines: Mutex::default(),
+            updates: Turns::default(),
         }
     }
 }
 
 impl LockContext {
+    pub(super) fn lines(&self, store_id: &str) -> Arc<Lines> {
+        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(lines.entry(store_id.to_owned()).or_default())
+    }
+
     /// Ends all locks, and waits for the releases that are under way.
     pub(crate) async fn close(&self) {
         self.is_closing.send_replace(true);

@@ -33,6 +33,8 @@ mod info;
 mod kv_backend;
 mod lock;
 mod lock_context;
+mod lock_lines;
+mod many;
 mod memory;
 mod paging;
 #[cfg(feature = "node")]
@@ -46,6 +48,8 @@ mod sql;
 mod state_machine;
 #[cfg(feature = "serde")]
 mod typed;
+mod update;
+mod update_turns;
 mod wall_time;
 mod watch;
 mod watch_cursor;
@@ -68,6 +72,7 @@ pub use info::{Backend, Consistency, Info};
 pub use kv_backend::{HandleFuture, StoreBackend};
 pub use lock::{Lock, LockOptions};
 pub(crate) use lock_context::LockContext;
+pub use many::Items;
 pub use memory::{MemoryOptions, MemoryStore};
 #[cfg(feature = "node")]
 pub use raft::RaftStore;
@@ -77,6 +82,7 @@ pub(crate) use read_ahead::ReadAhead;
 pub(crate) use saved::SavedStore;
 #[cfg(feature = "sql")]
 pub use sql::{SqlOptions, SqlStore};
+pub use update::{Update, UpdateOptions};
 pub use watch::{ChangeSource, NextChange, Watch, WatchQuery};
 #[cfg(feature = "node")]
 pub(crate) use watch_cursor::{WatchCursor, closed_error};

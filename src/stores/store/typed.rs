@@ -5,10 +5,10 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::StoreHandle;
+use super::{StoreHandle, UpdateOptions};
 use crate::core::types::entry::{Entry, PutOptions, Ttl};
 use crate::core::types::error::{Error, Outcome, Result};
-use crate::core::types::value::{Value, to_value};
+use crate::core::types::value::{Value, from_value, to_value};
 
 impl StoreHandle {
     /// Returns the value of a key as the type `T`, or None if the key is absent or expired.
@@ -77,6 +77,24 @@ impl StoreHandle {
     ) -> Result<Entry> {
         let value = self.serialize_for_write(value)?;
         self.put(key, value, options).await
+    }
+
+    /// Changes a value of the type `T` like [`StoreHandle::update`], and returns the new one.
+    ///
+    /// # Errors
+    /// Those of [`StoreHandle::update`], [`StoreHandle::get_as`] and [`StoreHandle::set_as`].
+    pub async fn update_as<T: Serialize + DeserializeOwned>(
+        &self,
+        key: &str,
+        options: UpdateOptions,
+        mut change: impl FnMut(Option<T>) -> Result<T>,
+    ) -> Result<T> {
+        let mut last = None;
+        let typed = |old: Option<Value>| {
+            to_value(last.insert(change(old.as_ref().map(from_value).transpose()?)?))
+        };
+        self.update(key, options, typed).await?;
+        Ok(last.expect("the function has run"))
     }
 
     /// Serializes a value for a write. Fails if this handle was released, or if serialization

@@ -255,11 +255,10 @@ fn namespaces(engine: &Plimsoll) -> Result<Namespaces, Error> {
 
 /// Opens the engine with the configuration that the arguments name, or with the built-in one.
 async fn open(args: &ConfigArgs) -> Result<Plimsoll, Error> {
-    let config = match &args.config {
-        Some(path) => Config::load(path, LoadOptions::default())
-            .map_err(|error| if args.is_after_script { with_script_hint(error) } else { error })?,
-        None => Config::builtin("."),
-    };
+    let config = args
+        .folder
+        .or_config(args.config.as_deref())
+        .map_err(|error| if args.is_after_script { with_script_hint(error) } else { error })?;
     Ok(Plimsoll::open(config).await?.as_actor(args.actor.to_actor()))
 }
 
@@ -271,7 +270,7 @@ fn with_script_hint(error: Error) -> Error {
 
 /// Warns that `run` and `repl` ignore `PLIMSOLL_CLUSTER`: they take their stores from a configuration only.
 fn warn_about_cluster(args: &ConfigArgs) {
-    if args.config.is_none() && is_set("PLIMSOLL_CLUSTER") {
+    if args.config.is_none() && args.folder.data_folder.is_none() && is_set("PLIMSOLL_CLUSTER") {
         output::warning(
             "PLIMSOLL_CLUSTER has no effect on scripts and sessions: the stores are those of this folder. To use \
              the cluster, name a configuration with cluster.raft.role: client",

@@ -6,7 +6,8 @@ use crate::adapters::sql::SqliteFile;
 use crate::core::types::error::{Error, ErrorKind};
 use crate::core::types::keyspace::Keyspace;
 use crate::stores::config::{
-    ClusterOptions, Config, CrdtStoreOptions, EntryKind, HostAddress, RaftRole, RaftStoreOptions,
+    CLIENT_PORT, ClusterOptions, Config, CrdtStoreOptions, EntryKind, HostAddress, RaftRole,
+    RaftStoreOptions,
 };
 use crate::stores::engine::Plimsoll;
 use crate::stores::store::{Backend, StoreHandle};
@@ -85,14 +86,7 @@ pub async fn open_store(engine: &Plimsoll, id: &str) -> Result<StoreHandle, Erro
         Err(error) if error.kind() == ErrorKind::NotFound => error,
         opened => return opened,
     };
-    let entries = engine.config().entries().iter();
-    let stores = entries.filter(|entry| entry.kind().is_store());
-    let names: Vec<_> = stores.map(|entry| entry.id().to_string()).collect();
-    let known_stores = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-    Err(Error::invalid(format!(
-        "{}; its stores: {known_stores}; for a namespace of KV, write kv:NAMESPACE",
-        error.message()
-    )))
+    Err(Error::invalid(format!("{}; for a namespace of KV, write kv:NAMESPACE", error.message())))
 }
 
 /// Opens an engine as a client of the cluster that `--cluster` names. Returns the engine and the id
@@ -139,6 +133,7 @@ async fn connect(
 
 /// Checks that `--cluster` comes with a secret file, and without `--config`.
 pub fn check_cluster(location: &LocationArgs) -> Result<(), Error> {
+    location.config.folder.check_without_cluster()?;
     secret_file(&location.cluster)?;
     if location.config.config.is_none() {
         return Ok(());
@@ -152,5 +147,3 @@ pub fn check_cluster(location: &LocationArgs) -> Result<(), Error> {
 /// Prefix that selects a volatile CRDT store on the command line, as in `crdt:NAMESPACE`.
 const CRDT: &str = "crdt";
 const CRDT_DURABLE: &str = "crdt-durable";
-/// Default port on which nodes serve clients.
-pub const CLIENT_PORT: u16 = 7947;

@@ -80,6 +80,11 @@ impl Ledger {
         self.keys.get(key)?.range(..=revision).next_back()?.1.as_ref()
     }
 
+    /// Returns all entries that a key has had, in order.
+    pub fn entries_of(&self, key: &(String, String)) -> Vec<Entry> {
+        self.keys.get(key).into_iter().flat_map(|it| it.values().flatten().cloned()).collect()
+    }
+
     /// Returns the time of the last change of a key.
     pub fn changed_ms(&self, key: &(String, String)) -> u64 {
         let last = self.keys.get(key).and_then(BTreeMap::last_key_value);
@@ -105,11 +110,16 @@ impl Ledger {
         self.revisions.insert(change.revision, (now_ms, events.clone()));
         for (keyspace, Event { key, kind, entry }) in events {
             let key = (keyspace, key.to_string());
-            if let (EventKind::Expire, Some(old)) = (kind, self.entry_at(&key, u64::MAX)) {
+            // A counter can reach the value of a put.
+            let has_puts = key.0 != "locks";
+            if has_puts
+                && let (EventKind::Expire, Some(old)) = (kind, self.entry_at(&key, u64::MAX))
+            {
                 self.check_may_be_gone(old, &format!("the command at index {index}"), now_ms)?;
             }
-            if let Some(put) =
-                entry.as_ref().and_then(|it| self.puts.get_mut(&format!("{:?}", it.value)))
+            if has_puts
+                && let Some(put) =
+                    entry.as_ref().and_then(|it| self.puts.get_mut(&format!("{:?}", it.value)))
                 && (put.applied_ms.replace(now_ms).is_some() || put.has_failed)
             {
                 let earlier =

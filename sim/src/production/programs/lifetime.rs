@@ -97,6 +97,15 @@ impl Program {
         if matches!(self.kind, Worker | Command | Guest) {
             tasks.push(spawn(self.clone().take_locks(self.store(engine, "app:locks").await)));
         }
+        if matches!(self.kind, Worker | Command) {
+            let store = self.store(engine, "app:locks").await;
+            for _ in 0..self.pick(&[1, 2]) {
+                tasks.push(spawn(self.clone().count(store.clone())));
+            }
+            if self.pick(&[true, false]) {
+                tasks.push(spawn(self.clone().take_locks(store)));
+            }
+        }
         match self.kind {
             Command => sleep(self.up_to(self.pick(&[50, 3_000]))).await,
             _ => std::future::pending().await,

@@ -3,13 +3,14 @@
 //! Several share one data folder, alone or as a node of a cluster of three. Each module imports only
 //! those that come after it in this list:
 //! - `scenes` and `quota` play before and after the history, and `faults` hit the programs during it.
-//! - `lifetime` starts and ends a program. Its tasks are `replicas`, `calls`, `watches` and `locks`.
+//! - `lifetime` starts and ends a program. Its tasks are `replicas`, `counters`, `calls`, `watches` and `locks`.
 //! - `program` has the checks of each call.
 //! - `state` is what all share, and the `ledger` what the nodes have applied.
 //! - `computers` and their `files` replace the operating system.
 
 mod calls;
 mod computers;
+mod counters;
 mod faults;
 mod files;
 mod ledger;
@@ -157,6 +158,7 @@ impl Run {
         self.end_all_programs().await;
         if !is_cluster {
             self.play(Program::list_and_watch).await?;
+            self.play(Program::share_a_lock).await?;
             self.play(Program::take_things_away).await?;
         } else if rng.chance(500_000) {
             self.play(Program::write_on_both_sides).await?;

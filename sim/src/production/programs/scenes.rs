@@ -15,7 +15,7 @@ use crate::production::event_log::EventKind;
 use crate::production::remote_clients::has_reason;
 use crate::promises::{
     DEADLINE_IS_REPORTED, LATER_WRITE_WINS, LOCK_FOLLOWS_ITS_ENTRY, LOST_FOLDER_IS_NOTICED,
-    NOT_EARLY, NOT_LATE, POSITION_IS_RIGHT,
+    NOT_EARLY, NOT_LATE, POSITION_IS_RIGHT, PROGRAMS_ARE_SERVED,
 };
 
 const MINUTE: Duration = Duration::from_mins(1);
@@ -69,6 +69,34 @@ impl Program {
         }
         client.close().await;
         engine.close().await;
+        Ok(())
+    }
+
+    /// Four engines take one lock in a loop. The first has the node, so it is the fastest.
+    pub(super) async fn share_a_lock(self) -> Result<()> {
+        const TURNS: usize = 64;
+        let (mut engines, holders) = (Vec::new(), std::sync::Mutex::new(Vec::new()));
+        for _ in 0..4 {
+            engines.push(self.open_and_write().await?);
+        }
+        let holders = || holders.lock().expect("no task panics");
+        let work = async |worker: usize| -> Result<()> {
+            while holders().len() < TURNS {
+                let lock = engines[worker].1.lock("shared", LockOptions::default()).await?;
+                holders().push(worker);
+                sleep(SECOND / 8).await;
+                lock.release().await?;
+            }
+            Ok(())
+        };
+        let results: [_; 4] = tokio::join!(work(0), work(1), work(2), work(3)).into();
+        results.into_iter().collect::<Result<()>>()?;
+        if (0..4).any(|worker| holders().iter().filter(|it| **it == worker).count() < TURNS / 12) {
+            self.fail(
+                PROGRAMS_ARE_SERVED
+                    .broken(format!("a waiter starves: the holders of a lock are {:?}", holders())),
+            );
+        }
         Ok(())
     }
 

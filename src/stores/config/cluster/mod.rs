@@ -22,7 +22,8 @@ use super::nodes::YamlMapping;
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::NODE_NAME_BYTES_MAX;
 use network::Listener;
-use options::{CLIENT_PORT, HTTP_PORT};
+pub(crate) use options::CLIENT_PORT;
+use options::HTTP_PORT;
 
 pub use address::HostAddress;
 pub use grpc::{GrpcOptions, TlsFiles, TokenFile};

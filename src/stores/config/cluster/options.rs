@@ -200,5 +200,5 @@ impl Default for CrdtOptions {
 }
 
 pub(super) const MEMBERSHIP_PORT: u16 = 7946;
-pub(super) const CLIENT_PORT: u16 = 7947;
+pub(crate) const CLIENT_PORT: u16 = 7947;
 pub(super) const HTTP_PORT: u16 = 7948;

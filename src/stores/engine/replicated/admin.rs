@@ -11,6 +11,7 @@ use super::{Kind, ReplicatedStore, Source};
 use crate::core::crdt::Replica;
 use crate::core::gossip::ReplicaKind::{Durable, Volatile};
 use crate::core::kv::StateMachine;
+use crate::core::raft::BootstrapStatus;
 use crate::core::supervisor::Role;
 use crate::core::types::clock::Clock as _;
 use crate::core::types::codec::Writer;
@@ -19,9 +20,9 @@ use crate::core::types::keyspace::Keyspace;
 use crate::network::client::Backup;
 use crate::network::cluster::ClusterAccess;
 use crate::network::node::{encode_replica_entry, rejection_error};
-use crate::network::protocol::NodeStatus;
-use crate::stores::engine::Plimsoll;
+use crate::network::protocol::{NodeStatus, Phase};
 use crate::stores::engine::supervised::PATIENCE;
+use crate::stores::engine::{Plimsoll, boxed};
 use crate::stores::store::{RawWallClock, SavedStore};
 
 /// Time in which the supervisor notices that the process with the node has ended.
@@ -46,6 +47,20 @@ impl Plimsoll {
             part
         };
         store.reading(read).await
+    }
+
+    /// Returns the status of the node that serves the replicated stores. If it has data and does not run, it starts for a moment.
+    ///
+    /// # Errors
+    /// `INVALID` if the configuration enables no cluster; `UNAVAILABLE` or `TIMEOUT` if no node responds.
+    pub async fn status(&self) -> Result<NodeStatus> {
+        let node = &self.shared.resources.node()?.node;
+        // A look at the status must not found a cluster.
+        if node.is_standalone() && node.is_unused() && !node.is_closed() {
+            let phase = Phase::Founding(BootstrapStatus::Waiting { seen: 0 });
+            return Ok(NodeStatus { name: node.options().name.clone(), phase, crdt: None });
+        }
+        Ok(boxed(self.node_status()).await?.0)
     }
 
     /// Returns the status of the node, and true if it runs in this process.

@@ -2,7 +2,6 @@
 //!
 //! While nobody serves the data folder, reads use its files. They take no lock and create no data.
 
-#[cfg(feature = "cli")]
 mod admin;
 mod watch;
 

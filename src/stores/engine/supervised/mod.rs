@@ -205,7 +205,11 @@ impl SupervisedNode {
                 has_failed.then(|| state.failure.0.message().to_owned()).or(holder)
             }
         };
-        cause.into_iter().fold(error, Error::context)
+        // A node alone elects itself at once.
+        let is_member = self.config.has_any_store && error.message().contains("has no leader");
+        let advice =
+            "the folder seems to be that of a cluster's member; connect to the cluster instead";
+        cause.into_iter().chain(is_member.then(|| advice.to_owned())).fold(error, Error::context)
     }
 
     /// Returns true if neither this process nor another one has written.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::lock_lines::Member;
 use super::{Backend, StoreHandle};
 use crate::adapters::boot_clock::Stopwatch;
 use crate::core::lock::{End, Holder, Obstacle, Phase, entry_ttl_ms};
@@ -132,7 +133,12 @@ impl StoreHandle {
             }
             let holder = Holder::new(ttl_ms, entry_ttl.as_ms(), milliseconds(options.wait));
             let state = watch::Sender::new(State { holder, error: None, is_closed: false });
-            let shared = Arc::new(Shared { key, start: Stopwatch::start(), state });
+            let mut id = [0; 16];
+            getrandom::fill(&mut id).map_err(|error| {
+                Error::internal(format!("the system has no random numbers: {error}"))
+            })?;
+            let name = format!("lock-{:032x}", u128::from_be_bytes(id));
+            let shared = Arc::new(Shared { key, name, start: Stopwatch::start(), state });
             task::spawn(Arc::clone(&shared), store, entry_ttl, context.is_closing.subscribe())?;
             Ok(Attempt(shared))
         };
@@ -269,6 +275,7 @@ impl Drop for Attempt {
 /// State that the caller and the task of a lock share.
 struct Shared {
     key: Key,
+    name: String,
     /// Time 0 of the holder's clock.
     start: Stopwatch,
     state: watch::Sender<State>,
@@ -318,6 +325,16 @@ impl Shared {
 
     fn start_release(&self) {
         self.update(|state, now_ms| state.holder.release(now_ms));
+    }
+}
+
+impl Member for Shared {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn change(&self, change: &dyn Fn(&mut Holder, u64)) {
+        self.update(|state, now_ms| change(&mut state.holder, now_ms));
     }
 }
 

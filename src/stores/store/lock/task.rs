@@ -1,26 +1,22 @@
-//! The task of a lock: it makes the calls that the holder asks for, and watches or polls the key.
+//! The task of a lock: it makes the calls that the holder asks for, and keeps its line informed.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::watch;
 
 use super::Shared;
-use crate::core::lock::{Answer, End, Hint, Phase, Request};
+use crate::core::lock::{Answer, End, Phase, Request};
 use crate::core::types::clock::Clock as _;
-use crate::core::types::entry::{Entry, PutOptions, Ttl};
+use crate::core::types::entry::{Condition, Entry, PutOptions, Ttl};
 use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
 use crate::core::types::value::Value;
-use crate::stores::store::{Backend, RawWallClock, ResolvedWrite, StoreHandle, WatchQuery};
-
-/// Time between the end of a watch and the start of the next one, or between two polls.
-const WATCH_PAUSE: Duration = Duration::from_millis(250);
+use crate::stores::store::lock_lines::{Member as _, Ticket, has_lost_folder};
+use crate::stores::store::{Backend, RawWallClock, ResolvedWrite, StoreHandle};
 
 struct Task {
     shared: Arc<Shared>,
     store: StoreHandle,
-    /// Value of the entry. No other holder has the same.
-    value: Value,
+    ticket: Ticket,
     entry_ttl: Ttl,
 }
 
@@ -34,18 +30,16 @@ pub(super) fn spawn(
     if *is_closing.borrow() {
         return Err(Error::unavailable("the engine is closed").with_retryable(false));
     }
-    let mut id = [0; 16];
-    getrandom::fill(&mut id)
-        .map_err(|error| Error::internal(format!("the system has no random numbers: {error}")))?;
-    let value = format!("lock-{:032x}", u128::from_be_bytes(id)).into();
-    let task = Task { shared, store, value, entry_ttl };
+    let lines = store.lock_context.lines(store.id());
+    let ticket = lines.join(Arc::clone(store.unchecked()), &shared.key, shared.clone());
+    let task = Task { shared, store, ticket, entry_ttl };
     tokio::spawn(async move {
         tokio::select! {
             biased;
             () = task.shared.wait_for(|state, now_ms| state.holder.is_done(now_ms).then_some(())) => {}
             () = task.end_with_engine(&mut is_closing) => {}
             () = task.make_calls() => {}
-            () = task.watch_key() => {}
+            () = task.stand_in_line() => {}
         }
     });
     Ok(())
@@ -78,13 +72,18 @@ impl Task {
     async fn make_calls(&self) {
         // The error that identifies the write whose outcome is unknown.
         let mut in_doubt = None;
+        let mut value = Value::from(self.shared.name());
         loop {
             let request = self.shared.wait_for(|state, now_ms| state.holder.poll(now_ms)).await;
-            let (answer, error) = match self.call(request, in_doubt.as_ref()).await {
-                Ok(answer) => (answer, None),
+            if request == Request::Put(Condition::Absent) {
+                value = self.ticket.claim(self.shared.name());
+            }
+            let read_since_ms = (request == Request::Read).then(|| self.shared.now_ms());
+            let (answer, entry, error) = match self.call(request, &value, in_doubt.as_ref()).await {
+                Ok((answer, entry)) => (answer, entry, None),
                 Err(error) => match answer_for_error(request, &error) {
-                    Answer::Rejected => (Answer::Rejected, None),
-                    answer => (answer, Some(error)),
+                    Answer::Rejected => (Answer::Rejected, None, None),
+                    answer => (answer, None, Some(error)),
                 },
             };
             if answer == Answer::Unknown && request != Request::Resolve {
@@ -97,84 +96,77 @@ impl Task {
                 }
                 state.holder.answer(now_ms, answer);
             });
+            if entry.is_some() || matches!(answer, Answer::Absent | Answer::Deleted) {
+                self.ticket.report(
+                    entry.as_ref(),
+                    read_since_ms.map(|it| self.shared.now_ms().saturating_sub(it)),
+                );
+            }
             // A memory store answers at once, so nothing else would make this loop yield.
             tokio::task::yield_now().await;
         }
     }
 
-    async fn call(&self, request: Request, in_doubt: Option<&Error>) -> Result<Answer> {
+    /// Returns the answer, and the entry that the call has written or found.
+    async fn call(
+        &self,
+        request: Request,
+        value: &Value,
+        in_doubt: Option<&Error>,
+    ) -> Result<(Answer, Option<Entry>)> {
         let key = self.shared.key.as_str();
+        let written = |entry: Entry| (Answer::Written(entry.version), Some(entry));
         Ok(match request {
             Request::Put(condition) => {
                 let options = PutOptions { ttl: Some(self.entry_ttl), condition };
-                Answer::Written(self.store.put(key, self.value.clone(), options).await?.version)
+                written(self.store.put(key, value.clone(), options).await?)
             }
             Request::Delete(version) => {
                 self.store.delete(key, Some(version)).await?;
-                Answer::Deleted
+                (Answer::Deleted, None)
             }
             Request::Resolve => {
                 match self.store.resolve(in_doubt.expect("a write has failed")).await? {
-                    ResolvedWrite::Put(entry) => Answer::Written(entry.version),
-                    ResolvedWrite::Deleted(_) => Answer::Deleted,
-                    ResolvedWrite::Set | ResolvedWrite::Transacted(_) => Answer::Unresolvable,
+                    ResolvedWrite::Put(entry) => written(entry),
+                    ResolvedWrite::Deleted(_) => (Answer::Deleted, None),
+                    ResolvedWrite::Set | ResolvedWrite::Transacted(_) => {
+                        (Answer::Unresolvable, None)
+                    }
                 }
             }
             Request::Read => match self.store.entry(key).await? {
-                None => Answer::Absent,
-                Some(Entry { value, version, expires_at, .. }) => {
+                None => (Answer::Absent, None),
+                Some(entry) => {
                     // A memory store reports an expiry to its watches only at its next cleanup.
-                    let deadline = expires_at.filter(|_| self.store.backend() == Backend::Memory);
+                    let deadline =
+                        entry.expires_at.filter(|_| self.store.backend() == Backend::Memory);
                     let expires_in_ms =
                         deadline.map(|at| at.0.saturating_sub(RawWallClock.now().0));
-                    Answer::Present { version, has_own_value: value == self.value, expires_in_ms }
+                    let has_own_value = self.shared.has_written(&entry);
+                    (
+                        Answer::Present { version: entry.version, has_own_value, expires_in_ms },
+                        Some(entry),
+                    )
                 }
             },
         })
     }
 
-    /// Passes the changes of the key to the holder, and replaces each watch that ends.
-    ///
-    /// In a store without watches, it makes the holder read the key after each pause.
-    async fn watch_key(&self) {
+    async fn stand_in_line(&self) {
         // The first attempt needs no watch, and must not wait for one.
-        let has_tried = self.shared.wait_for(|state, now_ms| {
-            let is_held = matches!(state.holder.phase(now_ms), Phase::Held { .. });
-            (is_held || state.holder.obstacle().is_some()).then_some(())
+        let has_tried = self.shared.wait_for(|state, now_ms| match state.holder.phase(now_ms) {
+            Phase::Waiting => state.holder.obstacle().map(|_| true),
+            phase => Some(matches!(phase, Phase::Held { .. })),
         });
-        has_tried.await;
-
-        let key = &self.shared.key;
-        let query = WatchQuery { prefix: key.as_str().into(), after: None };
-        let hint = |hint| self.shared.update(|state, _| state.holder.hint(hint));
-        loop {
-            let watch = self.store.watch(&query).await;
-            if !self.store.has_watches() || watch.as_ref().is_err_and(has_lost_folder) {
-                hint(Hint::MayBeGone);
-            }
-            if let Ok(mut watch) = watch {
-                // The read after this hint covers the time before the watch.
-                hint(Hint::MayBeGone);
-                while let Ok(Some(change)) = watch.next(None).await {
-                    for event in change.events.iter().filter(|event| event.key == *key) {
-                        match &event.entry {
-                            None => hint(Hint::MayBeGone),
-                            Some(entry) if entry.value != self.value => hint(Hint::ForeignWrite),
-                            Some(_) => {}
-                        }
-                    }
-                    // Many changes of other keys with this prefix must not delay a renewal.
-                    tokio::task::yield_now().await;
-                }
-            }
-            tokio::time::sleep(WATCH_PAUSE).await;
+        if has_tried.await {
+            self.ticket.watch();
         }
+        self.shared
+            .wait_for(|state, now_ms| (state.holder.phase(now_ms) != Phase::Waiting).then_some(()))
+            .await;
+        self.ticket.stop_waiting();
+        std::future::pending().await
     }
-}
-
-/// Returns true if the entry has gone with the data folder. Another process can start a new one.
-fn has_lost_folder(error: &Error) -> bool {
-    error.detail("reason").and_then(Value::as_str) == Some("folder_lost")
 }
 
 fn answer_for_error(request: Request, error: &Error) -> Answer {

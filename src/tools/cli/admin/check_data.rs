@@ -5,8 +5,8 @@
 
 use std::path::Path;
 
+use super::cluster_of;
 use super::restore::{create_cluster, raft_folder, replica_folder};
-use super::{cluster_of, load_config};
 use crate::adapters::storage_fs::{has_snapshot, is_locked, is_unused, read_folder};
 use crate::core::gossip::folder::salvage::salvage_entries;
 use crate::core::kv::StateMachine;
@@ -20,6 +20,7 @@ use crate::core::types::quote::{shell_path, shell_word};
 use crate::network::node::{RandomNumbers, storage_error};
 use crate::stores::store::RawWallClock;
 use crate::tools::cli::Exit;
+use crate::tools::cli::args::FolderArgs;
 use crate::tools::cli::args::{CheckDataArgs, TokenArgs};
 use crate::tools::cli::output::{say, warning};
 
@@ -28,7 +29,8 @@ const HIDDEN_REVISIONS: u64 = 1 << 32;
 
 /// Runs `plimsoll check-data`.
 pub fn check_data(args: &CheckDataArgs) -> Result<Exit> {
-    let config = load_config(args.config.as_deref().filter(|_| args.folder.is_none()))?;
+    let config = FolderArgs { data_folder: None }
+        .or_config(args.config.as_deref().filter(|_| args.folder.is_none()))?;
     let cluster = cluster_of(&config)?;
     let data_dir = args.folder.as_ref().unwrap_or(&cluster.raft.data_dir);
     let (raft_dir, crdt_dir) = (raft_folder(data_dir), replica_folder(data_dir));

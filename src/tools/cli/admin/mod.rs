@@ -1,15 +1,12 @@
 //! Commands for a whole node or cluster: status, members, backups, and the recovery from damage and losses.
 
 mod backup;
-mod backup_file;
 mod check_data;
 mod members;
 mod repair_clock;
 mod restore;
 mod status;
-mod status_json;
 
-use std::path::Path;
 use std::time::Duration;
 
 pub use backup::backup;
@@ -24,11 +21,7 @@ use super::secret_file;
 use crate::adapters::transport::Secret;
 use crate::core::types::error::{Error, Result};
 use crate::network::client::{Client, ClientOptions};
-use crate::stores::config::{ClusterOptions, Config, LoadOptions};
-
-fn load_config(path: Option<&Path>) -> Result<Config> {
-    path.map_or_else(|| Ok(Config::builtin(".")), |path| Config::load(path, LoadOptions::default()))
-}
+use crate::stores::config::{ClusterOptions, Config};
 
 fn cluster_of(config: &Config) -> Result<&ClusterOptions> {
     config.cluster().ok_or_else(|| {
@@ -45,12 +38,12 @@ fn config_of(args: &NodesArgs) -> Result<Option<Config>> {
         (Some(_), false) if !is_set("PLIMSOLL_CONFIG") => {
             Err(Error::invalid("--config and --cluster exclude each other; leave one out"))
         }
-        (_, false) => Ok(None),
+        (_, false) => args.folder.check_without_cluster().map(|()| None),
         // Whoever names a secret has forgotten the address, and does not mean the built-in stores.
         (None, true) if args.cluster.secret_file.is_some() && !is_set("PLIMSOLL_SECRET_FILE") => {
             Ok(None)
         }
-        (path, true) => load_config(path.as_deref()).map(Some),
+        (path, true) => args.folder.or_config(path.as_deref()).map(Some),
     }
 }
 

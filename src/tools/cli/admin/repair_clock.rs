@@ -11,7 +11,7 @@ use std::path::Path;
 use futures_util::{TryStreamExt as _, stream};
 
 use super::restore::{open_disk, raft_folder, replica_folder};
-use super::{TIMEOUT, cluster_of, load_config};
+use super::{TIMEOUT, cluster_of};
 use crate::adapters::storage_fs::is_unused;
 use crate::adapters::transport::Secret;
 use crate::core::crdt::{self, Entry, Replica};
@@ -48,7 +48,7 @@ struct FutureReplica {
 
 /// Runs `plimsoll repair-clock`.
 pub async fn repair_clock(args: RepairClockArgs) -> Result<Exit> {
-    let config = load_config(args.config.as_deref())?;
+    let config = args.folder.or_config(args.config.as_deref())?;
     let cluster = cluster_of(&config)?;
     let data_dir = &cluster.raft.data_dir;
     if is_unused(&raft_folder(data_dir)) {

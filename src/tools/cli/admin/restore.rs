@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::{cluster_of, load_config};
+use super::cluster_of;
 use crate::adapters::storage_fs::{FsDisk, has_snapshot, is_locked, is_unused};
 use crate::core::raft::Member;
 use crate::core::storage::StorageError;
@@ -24,7 +24,7 @@ use crate::tools::cli::output::{progress, say};
 
 /// Runs `plimsoll restore`: creates the data directory of a node from a backup.
 pub fn restore(args: &RestoreArgs) -> Result<Exit> {
-    let config = load_config(args.config.as_deref())?;
+    let config = args.folder.or_config(args.config.as_deref())?;
     let cluster = cluster_of(&config)?;
     if cluster.raft.role == RaftRole::Client {
         return Err(Error::invalid("the configuration is that of a client; name that of a node"));

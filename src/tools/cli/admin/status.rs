@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use super::restore::{raft_folder, replica_folder};
-use super::status_json::{role_of, status_json};
 use super::{TIMEOUT, client_of, config_of};
 use crate::adapters::storage_fs::is_unused;
 use crate::core::crdt::{MemberId, Status as ReplicaStatus};
@@ -16,6 +15,7 @@ use crate::network::protocol::{
 };
 use crate::stores::config::{Config, RaftRole};
 use crate::stores::engine::Plimsoll;
+use crate::stores::engine::status_json::{role_of, status_json};
 use crate::stores::store::SystemClock;
 use crate::tools::cli::Exit;
 use crate::tools::cli::args::{ClusterArgs, StatusArgs};

@@ -56,6 +56,8 @@ pub struct NodesArgs {
     #[arg(long, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
     pub config: Option<PathBuf>,
     #[command(flatten)]
+    pub folder: super::FolderArgs,
+    #[command(flatten)]
     pub cluster: ClusterArgs,
 }
 
@@ -126,6 +128,8 @@ pub struct RestoreArgs {
     #[arg(long, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
     pub config: Option<PathBuf>,
     #[command(flatten)]
+    pub folder: super::FolderArgs,
+    #[command(flatten)]
     pub tokens: TokenArgs,
 }
 
@@ -163,6 +167,8 @@ pub struct RepairClockArgs {
     /// The configuration of the stopped node. Without it, the data is in .plimsoll/
     #[arg(long, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
     pub config: Option<PathBuf>,
+    #[command(flatten)]
+    pub folder: super::FolderArgs,
 }
 
 /// Arguments of `plimsoll recover`.

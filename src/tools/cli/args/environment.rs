@@ -26,17 +26,20 @@ pub fn is_set(variable: impl AsRef<OsStr>) -> bool {
     !trim_quotes(&value.to_string_lossy()).is_empty()
 }
 
-/// Returns the id of the option whose environment variable the command line overrides, or None.
+/// Returns the ids of the options whose environment variables the command line overrides, or None.
 ///
-/// `--config` and `--cluster` exclude each other, so each overrides the other's variable.
-pub(super) fn overridden_option(matches: &ArgMatches) -> Option<&'static str> {
+/// `--config` and `--cluster` exclude each other, so each overrides the other's variable. `--folder` overrides both.
+pub(super) fn overridden_options(matches: &ArgMatches) -> Option<&'static [&'static str]> {
     let (_, options) = matches.subcommand()?;
+    if source_of(options, "data_folder").is_some() {
+        return Some(&[CONFIG, CLUSTER]);
+    }
     let config_source = source_of(options, CONFIG)?;
     let cluster_source = source_of(options, CLUSTER)?;
     match (config_source, cluster_source) {
         // An explicit `--config` overrides PLIMSOLL_CLUSTER, and `--cluster` overrides PLIMSOLL_CONFIG.
-        (ValueSource::CommandLine, ValueSource::EnvVariable) => Some(CLUSTER),
-        (ValueSource::EnvVariable, ValueSource::CommandLine) => Some(CONFIG),
+        (ValueSource::CommandLine, ValueSource::EnvVariable) => Some(&[CLUSTER]),
+        (ValueSource::EnvVariable, ValueSource::CommandLine) => Some(&[CONFIG]),
         _ => None,
     }
 }
@@ -48,9 +51,9 @@ fn source_of(options: &ArgMatches, option: &str) -> Option<ValueSource> {
     options.value_source(id.as_str())
 }
 
-/// Makes one option ignore its environment variable.
-pub(super) fn without_variable(cli: Command, option: &str) -> Command {
-    let without = |argument: Arg| match argument.get_id() == option {
+/// Makes options ignore their environment variables.
+pub(super) fn without_variables(cli: Command, options: &[&str]) -> Command {
+    let without = |argument: Arg| match options.contains(&argument.get_id().as_str()) {
         true => argument.env(None),
         false => argument,
     };

@@ -11,7 +11,7 @@ mod words;
 
 use std::env::consts;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueHint};
@@ -19,8 +19,10 @@ use clap_complete::Shell;
 
 use crate::adapters::json;
 use crate::core::policy::Actor;
+use crate::core::types::error::Error;
 use crate::core::types::quote::{shell_argument, shell_path, shell_word, visible};
 use crate::core::types::value::Value;
+use crate::stores::config::{Config, LoadOptions};
 pub use cluster::{
     BackupArgs, BenchArgs, BenchOperation, CheckDataArgs, InitArgs, LogArgs, LogFormat, MemberArgs,
     MemberCommand, NodeArgs, NodesArgs, RecoverArgs, RepairClockArgs, RestoreArgs, StatusArgs,
@@ -82,8 +84,8 @@ impl Cli {
         let mut command = definition.clone();
         let mut matches = command.try_get_matches_from_mut(words)?;
         // If an explicit option overrides an environment variable, parse again without the variable.
-        if let Some(option) = environment::overridden_option(&matches) {
-            command = environment::without_variable(definition.clone(), option);
+        if let Some(options) = environment::overridden_options(&matches) {
+            command = environment::without_variables(definition.clone(), options);
             matches = command.try_get_matches_from_mut(words)?;
         }
         Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
@@ -210,6 +212,9 @@ pub struct ConfigArgs {
     #[arg(long, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
     pub config: Option<PathBuf>,
 
+    #[command(flatten)]
+    pub folder: FolderArgs,
+
     /// True for `plimsoll run SCRIPT --config PATH`.
     ///
     /// The user may have meant the option for the script, so errors get a hint.
@@ -218,6 +223,35 @@ pub struct ConfigArgs {
 
     #[command(flatten)]
     pub actor: ActorArgs,
+}
+
+/// The option `--folder`, which takes the place of a configuration.
+#[derive(Debug, Args)]
+pub struct FolderArgs {
+    /// A data folder without a configuration, as a program opens it with open_folder. Each name, such as jobs, is a
+    /// Raft store
+    #[arg(long = "folder", value_name = "DIR", value_hint = ValueHint::DirPath, value_parser = parse_path())]
+    pub data_folder: Option<PathBuf>,
+}
+
+impl FolderArgs {
+    /// Returns the configuration of the folder, that of `--config`, or the built-in one.
+    pub fn or_config(&self, path: Option<&Path>) -> Result<Config, Error> {
+        match (&self.data_folder, path) {
+            (Some(_), Some(_)) => {
+                Err(Error::invalid("--folder and --config exclude each other; leave one out"))
+            }
+            (Some(folder), None) => Config::for_folder(folder),
+            (None, Some(path)) => Config::load(path, LoadOptions::default()),
+            (None, None) => Ok(Config::builtin(".")),
+        }
+    }
+
+    pub fn check_without_cluster(&self) -> Result<(), Error> {
+        let error =
+            |_| Err(Error::invalid("--folder and --cluster exclude each other; leave one out"));
+        self.data_folder.as_ref().map_or(Ok(()), error)
+    }
 }
 
 /// Location of a store: a configuration, or a cluster to which the command connects directly.
@@ -238,6 +272,9 @@ impl LocationArgs {
         let mut push = |name: &str, value: String| words += &format!(" {name} {value}");
         if let Some(config) = &self.config.config {
             push("--config", shell_path(config));
+        }
+        if let Some(folder) = &self.config.folder.data_folder {
+            push("--folder", shell_path(folder));
         }
         let addresses = self.cluster.addresses();
         if !addresses.is_empty() {

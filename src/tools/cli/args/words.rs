@@ -89,7 +89,9 @@ fn skip_run_options(
         let Some(count) = word_count(option, words, next) else { break };
         let is_value_an_option = count > 1 && long_option_name(&words[next + 1]).is_some();
         let is_duplicate = !is_repeatable(option) && before_script.contains(&option);
-        if is_value_an_option || is_duplicate {
+        // In old command lines, this word belongs to the script.
+        let is_new = option.get_long() == Some("folder");
+        if is_value_an_option || is_duplicate || is_new {
             break;
         }
         options.push(option);
@@ -164,6 +166,7 @@ mod tests {
             "plimsoll run s.lua -- --unknown --config c",
             // `run` can't use these options: no value, no `--sandbox`, or given twice.
             "plimsoll run s.lua -- --config",
+            "plimsoll run s.lua -- --folder f",
             "plimsoll run s.lua -- --time 5",
             "plimsoll run --config c s.lua -- --config d",
             // `run` keeps its own options if they directly follow the script.

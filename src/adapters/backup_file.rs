@@ -15,7 +15,7 @@ use crate::core::types::error::{Error, Result};
 use crate::core::types::quote::shell_path;
 
 /// Open target of a backup. Dropping it removes an unfinished file.
-pub(super) struct BackupFile {
+pub(crate) struct BackupFile {
     /// The path as the user wrote it.
     path: PathBuf,
     kind: Kind,
@@ -40,6 +40,7 @@ impl BackupFile {
         Ok((file, Self { path: path.to_owned(), kind }))
     }
 
+    #[cfg(feature = "cli")]
     pub const fn is_standard_output(&self) -> bool {
         matches!(self.kind, Kind::StandardOutput)
     }
@@ -50,6 +51,10 @@ impl BackupFile {
             Kind::StandardOutput => "standard output".to_owned(),
             _ => self.path.display().to_string(),
         }
+    }
+
+    pub fn incomplete(&self, cause: &io::Error) -> Error {
+        Error::unavailable(format!("{}: the backup is incomplete: {cause}", self.name()))
     }
 
     /// Replaces the target by the complete backup. For pipes, devices and standard output, there is nothing

@@ -1,4 +1,4 @@
-//! JSON output of `plimsoll status --json`.
+//! The status of a node as JSON, for `plimsoll status --json` and the packages.
 
 use serde_json::{Value, json};
 
@@ -10,8 +10,18 @@ use crate::network::protocol::{
     DurabilityConflict, MemberStatus, NodeStatus, PeerStatus, Phase, ReplicaStatus,
 };
 
+impl super::Plimsoll {
+    /// Returns [`status`](Self::status) as the object that the command line prints for a node, without its address.
+    #[doc(hidden)]
+    pub async fn status_json(&self) -> Result<String> {
+        let mut json = status_json("", &Ok(self.status().await?));
+        json.as_object_mut().map(|object| object.shift_remove("address"));
+        Ok(json.to_string())
+    }
+}
+
 /// Returns the status of one node as a JSON object.
-pub(super) fn status_json(address: &str, status: &Result<NodeStatus>) -> Value {
+pub(crate) fn status_json(address: &str, status: &Result<NodeStatus>) -> Value {
     let node = match status {
         Ok(node) => node,
         Err(error) => {
@@ -51,7 +61,7 @@ fn member_json(address: &str, name: &str, status: &MemberStatus) -> Value {
 }
 
 /// Returns the role of a member, for the JSON output and for the table.
-pub(super) fn role_of(status: &MemberStatus) -> &'static str {
+pub(crate) fn role_of(status: &MemberStatus) -> &'static str {
     let raft = &status.raft;
     match raft.role {
         _ if raft.is_removed => "removed",

@@ -1,0 +1,203 @@
+//! The methods of a store that replace a loop: `update`, `increment`, `items`, and the calls on many keys.
+
+use std::sync::Arc;
+
+use mlua::{IntoLua, Lua, Table, Value as LuaValue};
+
+use super::args::{self, OptionName, SelfArgument, StoreArgument};
+use super::call::{CallResult, OnError, done, run_operation};
+use super::call_error::CallError;
+use super::glue::{CHUNK_NAME, FunctionFactory};
+use super::home::Owned;
+use super::{integers, memory, value};
+use crate::core::types::error::{Error, Result};
+use crate::core::types::value::{Encoded, Shape, Value};
+use crate::core::update::incremented;
+use crate::stores::store::{Update, UpdateOptions};
+
+/// An update, and its value for an absent key.
+type ScriptUpdate = Arc<(Update, Option<Value>)>;
+
+/// Maximum size of the keys and values of one call on many keys. Their copies are outside a sandbox's limit.
+const MANY_BYTES_MAX: usize = 64 << 20;
+
+pub(super) fn add_methods(
+    lua: &Lua,
+    functions: &FunctionFactory,
+    methods: &Table,
+) -> mlua::Result<()> {
+    let on_error = OnError::RETURN_NIL.for_write();
+    methods.raw_set("increment", functions.create(lua, on_error, increment)?)?;
+    methods.raw_set("get_many", functions.create(lua, OnError::RETURN_NIL, get_many)?)?;
+    methods.raw_set("set_many", functions.create(lua, on_error, set_many)?)?;
+    methods.raw_set("delete_many", functions.create(lua, on_error, delete_many)?)?;
+    lua.register_userdata_type::<Owned<ScriptUpdate>>(|_| {})?;
+    lua.load(include_str!("loops.lua")).set_name(CHUNK_NAME).call((
+        methods,
+        functions.create(lua, on_error, start)?,
+        functions.create(lua, on_error, read)?,
+        functions.create(lua, on_error, write)?,
+        functions.create(lua, on_error, finish)?,
+    ))
+}
+
+fn update_options(
+    table: &LuaValue,
+    takes_default: bool,
+) -> Result<(UpdateOptions, Option<Value>), CallError> {
+    let (mut ttl, mut initial_ttl, mut timeout, mut default) = (None, None, None, None);
+    args::for_each_option(table, |name, value| {
+        match name {
+            "ttl" => ttl = Some(args::number(name, value)?),
+            "initial_ttl" => initial_ttl = Some(args::number(name, value)?),
+            "timeout" => timeout = Some(args::number(name, value)?),
+            "default" if takes_default => default = Some(args::store_value(value)?),
+            _ => return Ok(OptionName::Unknown),
+        }
+        Ok(OptionName::Known)
+    })?;
+    Ok((UpdateOptions::from_seconds(ttl, initial_ttl, timeout)?, default))
+}
+
+fn start(
+    lua: &Lua,
+    (this, key, change, options): (StoreArgument, LuaValue, LuaValue, LuaValue),
+) -> CallResult {
+    let (handle, home) = args::store_handle(&this)?;
+    let (key, owner) = (args::string("key", &key)?, home.clone());
+    if !change.is_function() {
+        return Err(args::wrong_type("the change", "a function", &change).into());
+    }
+    let (options, default) = update_options(&options, true)?;
+    let bytes = size_of_item(&key, default.as_ref())?;
+    let operation = async move {
+        Ok((owner.own(Arc::new((handle.start_update(&key, options).await?, default))), bytes))
+    };
+    run_operation(lua, home, operation, |lua, (update, bytes): (Owned<ScriptUpdate>, _)| {
+        let userdata = lua.create_any_userdata(update)?;
+        memory::count_towards_limit(lua, &userdata, bytes)?;
+        Ok(LuaValue::UserData(userdata))
+    })
+}
+
+fn read(lua: &Lua, this: SelfArgument<ScriptUpdate>) -> CallResult {
+    let (update, home) = args::self_argument(&this, "update")?;
+    let operation = async move {
+        let found = update.0.read().await?.found;
+        found.iter().try_for_each(integers::check_entry)?;
+        Ok(found.map(|entry| entry.value).or_else(|| update.1.clone()))
+    };
+    run_operation(lua, home, operation, value_or_nil)
+}
+
+fn write(lua: &Lua, (this, value): (SelfArgument<ScriptUpdate>, LuaValue)) -> CallResult {
+    let (update, home) = args::self_argument(&this, "update")?;
+    let value = args::store_value(&value)?;
+    let operation =
+        async move { Ok(update.0.write(value, &Shape::Implied).await?.map(|entry| entry.value)) };
+    run_operation(lua, home, operation, value_or_nil)
+}
+
+fn finish(_: &Lua, this: SelfArgument<ScriptUpdate>) -> CallResult {
+    args::self_argument(&this, "update")?.0.0.end();
+    done(LuaValue::Nil)
+}
+
+fn value_or_nil(lua: &Lua, value: Option<Value>) -> mlua::Result<LuaValue> {
+    value.map_or(Ok(LuaValue::Nil), |value| value::into_lua(lua, value))
+}
+
+fn increment(
+    lua: &Lua,
+    (this, key, by, options): (StoreArgument, LuaValue, LuaValue, LuaValue),
+) -> CallResult {
+    let (handle, home) = args::store_handle(&this)?;
+    let key = args::string("key", &key)?;
+    let step = if by.is_nil() { Some(1) } else { by.as_i64() };
+    let step = step.ok_or_else(|| args::wrong_type("the step", "an integer", &by))?;
+    let (options, _) = update_options(&options, false)?;
+    let operation = async move {
+        // A Lua without integers must fail before the write if it would round the result.
+        let add = |old: Option<Value>| {
+            let sum = incremented(&key, old.as_ref(), step)?;
+            integers::check("the sum", sum).map(|()| sum.into())
+        };
+        Ok(handle.update(&key, options, add).await?.value)
+    };
+    run_operation(lua, home, operation, value::into_lua)
+}
+
+fn get_many(lua: &Lua, (this, keys): (StoreArgument, LuaValue)) -> CallResult {
+    let (handle, home) = args::store_handle(&this)?;
+    let keys = key_array(&keys)?;
+    let operation = async move {
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        for part in keys.chunks(64) {
+            for entry in handle.get_many(part).await?.into_iter().flatten() {
+                integers::check_entry(&entry)?;
+                count(&mut bytes, entry.key.as_str(), Some(&entry.value))?;
+                found.push((entry.key, entry.value));
+            }
+        }
+        Ok(found)
+    };
+    run_operation(lua, home, operation, |lua, found| {
+        lua.create_table_from(found.iter().map(|(key, it)| (key.as_str(), value::as_lua_value(it))))
+            .map(LuaValue::Table)
+    })
+}
+
+fn set_many(lua: &Lua, (this, values, ttl): (StoreArgument, LuaValue, LuaValue)) -> CallResult {
+    let (handle, home) = args::store_handle(&this)?;
+    let table =
+        values.as_table().ok_or_else(|| args::wrong_type("the values", "a table", &values))?;
+    let (ttl, mut items, mut bytes) = (args::ttl(&ttl)?, Vec::new(), 0);
+    for pair in table.pairs() {
+        let (key, value) = pair?;
+        let (key, value) = (args::string("key", &key)?, args::store_value(&value)?);
+        count(&mut bytes, &key, Some(&value))?;
+        items.push((key, value));
+    }
+    // A table has no order, but `details.written` needs one.
+    items.sort_by(|a, b| a.0.cmp(&b.0));
+    run_operation(lua, home, async move { handle.set_many(items, ttl).await }, |_, ()| {
+        Ok(LuaValue::Boolean(true))
+    })
+}
+
+fn delete_many(lua: &Lua, (this, keys): (StoreArgument, LuaValue)) -> CallResult {
+    let (handle, home) = args::store_handle(&this)?;
+    let keys = key_array(&keys)?;
+    run_operation(lua, home, async move { handle.delete_many(&keys).await }, |lua, count| {
+        count.into_lua(lua)
+    })
+}
+
+fn key_array(argument: &LuaValue) -> Result<Vec<String>, CallError> {
+    let array =
+        argument.as_table().filter(|it| it.pairs::<LuaValue, LuaValue>().count() == it.raw_len());
+    let array = array.ok_or_else(|| args::wrong_type("the keys", "an array", argument))?;
+    let mut bytes = 0;
+    let key_at = |index| {
+        let key = args::string("key", &array.raw_get(index)?)?;
+        count(&mut bytes, &key, None)?;
+        Ok(key)
+    };
+    (1..=array.raw_len()).map(key_at).collect()
+}
+
+/// Returns the approximate Rust memory of an item in bytes.
+fn size_of_item(key: &str, value: Option<&Value>) -> Result<usize> {
+    Ok(128 + key.len() + value.map(Encoded::new).transpose()?.map_or(0, |it| it.len()))
+}
+
+fn count(bytes: &mut usize, key: &str, value: Option<&Value>) -> Result<()> {
+    *bytes += size_of_item(key, value)?;
+    if *bytes > MANY_BYTES_MAX {
+        let message = format!(
+            "the keys and values take more than {MANY_BYTES_MAX} bytes; make several calls"
+        );
+        return Err(Error::invalid(message).with_detail("limit", MANY_BYTES_MAX));
+    }
+    Ok(())
+}

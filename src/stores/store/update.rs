@@ -1,0 +1,265 @@
+//! [`StoreHandle::update`] and [`StoreHandle::increment`]. `core::update` decides, and [`Update`] makes the calls.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use super::update_turns::Turn;
+use super::{Backend, RawWallClock, ResolvedWrite, StoreHandle};
+use crate::core::types::clock::{Clock as _, UnixMillis};
+use crate::core::types::entry::{Entry, Key, PutOptions, Read, Ttl};
+use crate::core::types::error::{Error, Outcome, Result};
+use crate::core::types::limits::TTL_MS_MAX;
+use crate::core::types::value::{Shape, Value};
+use crate::core::update::{self, Expiry, Next, PAUSE_MS_MAX};
+
+/// A browser has neither tokio's timers nor the system's clock.
+const IS_BROWSER: bool = cfg!(all(target_family = "wasm", target_os = "unknown"));
+/// Takes the place of the timeout outside a tokio runtime.
+const UNTIMED_FAILURES_MAX: u32 = 1_000;
+
+/// Options of [`StoreHandle::update`] and [`StoreHandle::increment`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub struct UpdateOptions {
+    expiry: Expiry,
+    timeout: Duration,
+}
+
+impl Default for UpdateOptions {
+    fn default() -> Self {
+        Self { expiry: Expiry::Keep(None), timeout: Duration::from_secs(30) }
+    }
+}
+
+impl UpdateOptions {
+    /// Replaces the deadline of the entry. With None, the entry never expires.
+    pub const fn ttl(self, ttl: Option<Ttl>) -> Self {
+        Self { expiry: Expiry::Replace(ttl), ..self }
+    }
+
+    /// Keeps the deadline of an entry, as by default, and gives a new entry this time to live.
+    pub const fn initial_ttl(self, ttl: Option<Ttl>) -> Self {
+        Self { expiry: Expiry::Keep(ttl), ..self }
+    }
+
+    /// Limits the wait for other updates, and the retries. An attempt is completed. The default is 30 s.
+    pub const fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Returns the options of another language.
+    #[doc(hidden)]
+    pub fn from_seconds(
+        ttl: Option<f64>,
+        initial_ttl: Option<f64>,
+        timeout: Option<f64>,
+    ) -> Result<Self> {
+        let options = match (ttl, initial_ttl) {
+            (Some(_), Some(_)) => {
+                return Err(Error::invalid("an update has a ttl and an initial ttl; give one"));
+            }
+            (Some(seconds), None) => Self::default().ttl(Ttl::from_seconds(seconds)?),
+            (None, seconds) => {
+                Self::default().initial_ttl(Ttl::from_seconds(seconds.unwrap_or(0.0))?)
+            }
+        };
+        match timeout {
+            None => Ok(options),
+            Some(seconds @ 0.0..) => {
+                Ok(options.timeout(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)))
+            }
+            Some(seconds) => {
+                Err(Error::invalid(format!("timeout: {seconds} is no duration; set 0 or more")))
+            }
+        }
+    }
+}
+
+impl StoreHandle {
+    /// Replaces the value of a key by a function of it, exactly once, and returns the new entry.
+    ///
+    /// `change` gets None for an absent key. It runs again if someone else has written the key meanwhile.
+    /// The entry keeps its deadline. Like [`put`](Self::put), the call writes a value without a shape.
+    ///
+    /// ```
+    /// # use plimsoll::store::{MemoryOptions, MemoryStore, StoreHandle};
+    /// # tokio::runtime::Runtime::new().unwrap().block_on(async {
+    /// # let scores = StoreHandle::new("app:scores", MemoryStore::open(MemoryOptions::default()));
+    /// let best = |old: Option<plimsoll::Value>| Ok(old.and_then(|it| it.as_integer()).unwrap_or(0).max(42).into());
+    /// assert_eq!(scores.update("best", Default::default(), best).await?.value, 42.into());
+    /// # Ok::<(), plimsoll::error::Error>(()) }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// - The error of `change`, after which nothing is written.
+    /// - At the timeout: `TIMEOUT` if others were always faster, or else the last error of the store.
+    /// - An error with the outcome `unknown` if the store can't find out whether the write has happened.
+    /// - `INVALID` if the store lacks conditional writes; the other errors of [`put`](Self::put).
+    pub async fn update(
+        &self,
+        key: &str,
+        options: UpdateOptions,
+        mut change: impl FnMut(Option<Value>) -> Result<Value>,
+    ) -> Result<Entry> {
+        let update = self.start_update(key, options).await?;
+        loop {
+            let value =
+                change(update.read().await?.found.map(|entry| entry.value)).map_err(unwritten)?;
+            if let Some(entry) = update.write(value, &Shape::Implied).await? {
+                return Ok(entry);
+            }
+        }
+    }
+
+    /// Adds to an integer, exactly once, and returns the sum. An absent key counts as 0.
+    ///
+    /// # Errors
+    /// Those of [`update`](Self::update), and `INVALID` if the value is no integer or would overflow.
+    pub async fn increment(&self, key: &str, by: i64, options: UpdateOptions) -> Result<i64> {
+        let add =
+            |value: Option<Value>| update::incremented(key, value.as_ref(), by).map(Value::from);
+        Ok(self
+            .update(key, options, add)
+            .await?
+            .value
+            .as_integer()
+            .expect("the update has written an integer"))
+    }
+
+    /// Waits for the turn of an update whose function runs in another language.
+    #[doc(hidden)]
+    pub async fn start_update(&self, key: &str, options: UpdateOptions) -> Result<Update> {
+        let key = self.for_update(key).map_err(unwritten)?;
+        let limit = options.timeout.min(Duration::from_millis(TTL_MS_MAX));
+        let has_timers = !IS_BROWSER && tokio::runtime::Handle::try_current().is_ok();
+        let (deadline, mut turn) = (has_timers.then(|| Instant::now() + limit), None);
+        if !IS_BROWSER && let Some(deadline) = deadline {
+            let waiting =
+                self.lock_context.updates.wait((self.id().to_owned(), key.clone()), deadline);
+            let late = |_| {
+                unwritten(Error::timeout(format!(
+                    "other updates of {key:?} in this process take more than {limit:?}"
+                )))
+            };
+            let rest = turn.insert(timeout(limit, waiting).await.map_err(late)?).rest();
+            if !rest.is_zero() {
+                sleep(rest).await;
+            }
+        }
+        let progress = Mutex::new(Progress { turn, ..Progress::default() });
+        Ok(Update { store: self.clone(), key, options, deadline, progress })
+    }
+}
+
+/// An update in steps: call [`read`](Self::read) and [`write`](Self::write) until the latter returns an entry.
+#[doc(hidden)]
+pub struct Update {
+    store: StoreHandle,
+    key: Key,
+    options: UpdateOptions,
+    /// None outside a tokio runtime.
+    deadline: Option<Instant>,
+    progress: Mutex<Progress>,
+}
+
+#[derive(Default)]
+struct Progress {
+    turn: Option<Turn>,
+    /// Options of the next put. Each read allows one.
+    put: Option<PutOptions>,
+    attempt_start: Option<Instant>,
+    failures: u32,
+}
+
+impl Update {
+    pub async fn read(&self) -> Result<Read<Option<Entry>>> {
+        loop {
+            self.progress().attempt_start = self.deadline.map(|_| Instant::now());
+            match self.store.read(self.key.as_str()).await {
+                Ok(read) => {
+                    let now = if IS_BROWSER { UnixMillis(0) } else { RawWallClock.now() };
+                    self.progress().put =
+                        Some(update::put_options(read.found.as_ref(), self.options.expiry, now));
+                    return Ok(read);
+                }
+                Err(error)
+                    if update::after_failure(&error, false) == Next::StartOverLater
+                        && self.may_retry(PAUSE_MS_MAX).await => {}
+                Err(error) => return Err(error.with_outcome(Outcome::None)),
+            }
+        }
+    }
+
+    /// Returns None if the update has to start over.
+    pub async fn write(&self, value: Value, shape: &Shape) -> Result<Option<Entry>> {
+        let options = self.progress().put.take();
+        let options = options
+            .ok_or_else(|| unwritten(Error::invalid("an update reads before each write")))?;
+        let mut result = self.store.put_shaped(self.key.as_str(), value, shape, options).await;
+        let mut in_doubt = None;
+        let attempt_ms =
+            self.progress().attempt_start.map_or(0, |it| it.elapsed().as_millis() as u64);
+        let random = if IS_BROWSER { 1 } else { getrandom::u64().unwrap_or(1) };
+        while let Err(error) = result {
+            let backoff_ms = update::backoff_ms(self.progress().failures, attempt_ms, random);
+            match update::after_failure(&error, in_doubt.is_some()) {
+                Next::StartOver if self.may_retry(backoff_ms).await => return Ok(None),
+                Next::StartOver => return Err(self.outrun_error()),
+                Next::StartOverLater if self.may_retry(PAUSE_MS_MAX).await => return Ok(None),
+                Next::Resolve if self.may_retry(PAUSE_MS_MAX).await => {}
+                Next::StayInDoubt => return Err(in_doubt.unwrap_or(error)),
+                Next::StartOverLater | Next::Resolve | Next::Fail => return Err(error),
+            }
+            result =
+                self.store.resolve(in_doubt.insert(error)).await.and_then(
+                    |resolved| match resolved {
+                        ResolvedWrite::Put(entry) => Ok(entry),
+                        other => Err(Error::internal(format!("a put resolves to {other:?}"))),
+                    },
+                );
+        }
+        let (entry, turn) = (result?, self.progress().turn.take());
+        if let Some(turn) = turn.filter(|_| self.store.backend() != Backend::Memory) {
+            turn.end(|pace| pace.rest_ms(options.condition, entry.version, attempt_ms, random));
+        }
+        Ok(Some(entry))
+    }
+
+    /// Lets the next update of the key start, as dropping this one does.
+    pub fn end(&self) {
+        self.progress().turn = None;
+    }
+
+    /// Counts a failure and pauses. Returns false instead if the time is up, or the engine closes.
+    async fn may_retry(&self, pause_ms: u64) -> bool {
+        self.progress().failures += 1;
+        let has_time = self
+            .deadline
+            .map_or(self.progress().failures < UNTIMED_FAILURES_MAX, |it| Instant::now() < it);
+        if !has_time || *self.store.lock_context.is_closing.borrow() {
+            return false;
+        }
+        if !IS_BROWSER && pause_ms > 0 && self.deadline.is_some() {
+            sleep(Duration::from_millis(pause_ms)).await;
+        }
+        true
+    }
+
+    fn outrun_error(&self) -> Error {
+        let (key, attempts) = (&self.key, self.progress().failures);
+        let message = format!(
+            "the key {key:?} has changed during each attempt to update it in time ({attempts} in all); raise the timeout, or take a lock"
+        );
+        unwritten(Error::timeout(message))
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn unwritten(error: Error) -> Error {
+    error.or_outcome(Outcome::None)
+}

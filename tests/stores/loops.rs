@@ -1,0 +1,150 @@
+//! Tests `update`, the calls on many keys, and stores without a configuration.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use plimsoll::limits::VALUE_BYTES_MAX;
+use plimsoll::protocol::Phase;
+use plimsoll::store::MemoryStore;
+use plimsoll::value::Shape;
+use plimsoll::{
+    Config, ErrorKind, MemoryOptions, Outcome, Plimsoll, StoreHandle, Ttl, UpdateOptions, blocking,
+};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::helpers::kinds::{Fixture, Kind};
+use crate::locks::{Fault, Faulty};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn within(seconds: u32) -> UpdateOptions {
+    UpdateOptions::default().timeout(seconds * SECOND)
+}
+
+#[tokio::test]
+async fn concurrent_increments_take_one_log_entry_each() {
+    let folder = tempfile::tempdir().unwrap();
+    let engine =
+        Plimsoll::open(Config::for_folder(folder.path().join("a/b")).unwrap()).await.unwrap();
+    assert!(matches!(engine.status().await.unwrap().phase, Phase::Founding(_)));
+    assert!(
+        engine.backup(folder.path().join("empty")).await.is_err()
+            && !folder.path().join("a").exists()
+    );
+    let mut calls = JoinSet::new();
+    for _ in 0..100 {
+        let jobs = engine.store("jobs").await.unwrap();
+        calls.spawn(async move { jobs.increment("n", 1, within(100)).await.unwrap() });
+    }
+    assert_eq!(calls.join_all().await, Vec::from_iter(1..=100));
+    let Phase::Member(status) = engine.status().await.unwrap().phase else { panic!() };
+    assert!((100..=110).contains(&status.raft.commit), "{}", status.raft.commit);
+    assert!(!engine.store("other").await.unwrap().has("n").await.unwrap());
+    assert_eq!(engine.store("app:jobs").await.unwrap_err().kind(), ErrorKind::Invalid);
+}
+
+#[tokio::test]
+async fn writes_beyond_the_limit_of_a_session_wait() {
+    for kind in [Kind::Raft, Kind::RaftClient] {
+        let fixture = Fixture::open(kind, 0).await;
+        let write = |store: StoreHandle| async move { store.set("k", 1, None).await };
+        let results = JoinSet::from_iter(vec![fixture.acquire(); 1_200].into_iter().map(write))
+            .join_all()
+            .await;
+        assert_eq!(results.into_iter().find_map(Result::err), None);
+    }
+}
+
+#[tokio::test]
+async fn update_keeps_the_deadline_unless_it_has_a_ttl() {
+    for kind in [Kind::Memory, Kind::VersionedSqlite, Kind::RaftClient] {
+        let fixture = Fixture::open(kind, 0).await;
+        let (store, minute) = (fixture.acquire(), Ttl::from_ms(60_000).unwrap());
+        let deadline =
+            async |options| store.update("k", options, |_| Ok(1.into())).await.unwrap().expires_at;
+        let first = deadline(within(9).initial_ttl(minute)).await.unwrap();
+        assert_eq!(deadline(within(9)).await, Some(first), "{kind:?}");
+        assert_eq!(deadline(within(9).initial_ttl(Ttl::from_ms(1).unwrap())).await, Some(first));
+        assert_eq!(deadline(within(9).ttl(None)).await, None);
+        assert_eq!(deadline(within(9).initial_ttl(minute)).await, None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn update_never_repeats_a_write_that_the_store_cannot_resolve() {
+    let (faulty, store) = Faulty::open();
+    faulty.plan(Fault::AnswerLost);
+    assert_eq!(
+        store.increment("n", 1, within(9)).await.unwrap_err().outcome(),
+        Some(Outcome::Unknown)
+    );
+    assert_eq!(store.get("n").await.unwrap(), Some(1.into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn update_outlasts_an_outage_and_an_expiry_until_its_timeout() {
+    let (faulty, store) = Faulty::open();
+    store.set("n", 7, Ttl::from_ms(5_000).unwrap()).await.unwrap();
+    faulty.is_down.store(true, SeqCst);
+    let error = store.increment("n", 1, within(1)).await.unwrap_err();
+    assert!(error.retryable() && error.message().contains("no leader"), "{error}");
+
+    faulty.plan(Fault::RequestLate(5 * SECOND));
+    let recover = async {
+        sleep(SECOND).await;
+        faulty.is_down.store(false, SeqCst);
+    };
+    assert_eq!(tokio::join!(store.increment("n", 1, within(9)), recover).0, Ok(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn update_that_hangs_blocks_its_key_only_until_its_timeout() {
+    let ((_, store), start) = (Faulty::open(), Instant::now());
+    let hanging = store.start_update("n", within(5)).await.unwrap();
+    hanging.read().await.unwrap();
+    assert_eq!(store.increment("n", 1, within(1)).await.unwrap_err().kind(), ErrorKind::Timeout);
+    assert_eq!((store.increment("n", 1, within(9)).await, start.elapsed().as_secs()), (Ok(1), 5));
+    let error = hanging.write(9.into(), &Shape::Implied).await.unwrap_err();
+    assert_eq!((error.kind(), error.outcome()), (ErrorKind::Timeout, Some(Outcome::None)));
+}
+
+#[test]
+fn many_keys_pass_the_limits_of_transactions_and_pages() {
+    let folder = tempfile::tempdir().unwrap();
+    let engine = blocking::Plimsoll::open(Config::builtin(folder.path())).unwrap();
+    let keys = Vec::from_iter((0..1_100).map(|number| format!("k{number:04}")));
+    for id in ["app:cache", "app:records", "app:deployments", "app:sessions"] {
+        let (store, large) = (engine.store(id).unwrap(), "x".repeat(VALUE_BYTES_MAX - 10));
+        let more =
+            [("a", "first"), ("a", "last"), ("a key beside a large value", &large), ("z", &large)];
+        store.set_many(keys.iter().map(|it| (it.as_str(), it.as_str())).chain(more), None).unwrap();
+        assert_eq!(store.get("a").unwrap(), Some("last".into()));
+        assert!(
+            store.items("k").map(|entry| entry.unwrap().key.to_string()).eq(keys.clone()),
+            "{id}"
+        );
+        assert_eq!(store.delete_many(&keys[1..]), Ok(1_099));
+        assert_eq!(store.get_many(&keys).unwrap().iter().flatten().count(), 1);
+    }
+    let push = |old: Option<Vec<u8>>| Ok([old.unwrap_or_default(), vec![1]].concat());
+    let cache = engine.store("app:cache").unwrap();
+    assert_eq!([(); 2].map(|()| cache.update_as("list", within(9), push).unwrap().len()), [1, 2]);
+    assert_eq!(engine.backup(folder.path().join("saved")).unwrap(), ["app:cache", "app:records"]);
+}
+
+#[tokio::test]
+async fn failed_batches_say_how_much_is_written() {
+    let store = StoreHandle::new(
+        "small",
+        MemoryStore::open(MemoryOptions { max_size: 200, ..Default::default() }),
+    );
+    let items = || (0..300).map(|number| (number.to_string(), 1));
+    let error = store.set_many(items().chain([(String::new(), 1)]), None).await.unwrap_err();
+    assert_eq!((error.detail("index"), store.has("0").await), (Some(&301.into()), Ok(false)));
+    let error = store.set_many(items(), None).await.unwrap_err();
+    assert_eq!(
+        (error.detail("written"), error.outcome()),
+        (Some(&128.into()), Some(Outcome::Unknown))
+    );
+}
