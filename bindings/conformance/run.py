@@ -12,7 +12,7 @@ from typing import Any
 from driver_process import Driver, Failure
 
 STORES = {"memory": "app:cache", "sql": "app:records", "raft": "app:deployments", "crdt": "app:sessions"}
-ABILITIES = {"shapes", "int64", "whole_floats", "any_keys"}
+ABILITIES = {"shapes", "int64", "whole_floats", "any_keys", "loops"}
 
 
 @dataclass

@@ -28,11 +28,14 @@ const (
 	long
 	// The call starts even if its context has ended.
 	always
+	// The call waits for the turn of an update. Whoever has the turn needs only short calls.
+	updating
 )
 
 var (
 	shortCalls = make(chan struct{}, 512)
 	longCalls  = make(chan struct{}, 4096)
+	turnWaits  = make(chan struct{}, 2048)
 )
 
 var forever = C.double(math.Inf(1))
@@ -102,6 +105,8 @@ type call struct {
 	memory  []unsafe.Pointer
 	// The option Wait, which is an argument in C.
 	wait C.double
+	// Which option has set the ttl.
+	hasTTL, hasInitialTTL bool
 	// The first wrong argument.
 	err *Error
 }
@@ -148,6 +153,8 @@ func admit(ctx context.Context, t traits) (leave func(), err *Error) {
 	calls := shortCalls
 	if t&long != 0 {
 		calls = longCalls
+	} else if t&updating != 0 {
+		calls = turnWaits
 	}
 	leave = func() { <-calls }
 	done := ctx.Done()

@@ -14,6 +14,7 @@ import "C"
 
 import (
 	"context"
+	"encoding/json"
 	"sync"
 )
 
@@ -44,8 +45,40 @@ func Open(ctx context.Context, path string) (*Engine, error) {
 	if path != "" {
 		file = c.text("path", path)
 	}
+	return c.open(ctx, func(out **C.plimsoll_engine_t) failure { return C.plimsoll_open(file, c.options, out) })
+}
+
+// OpenFolder opens a data folder without a configuration. Each name, such as "jobs", is a Raft store.
+func OpenFolder(ctx context.Context, folder string) (*Engine, error) {
+	c := newCall(read)
+	defer c.free()
+	path := c.text("the folder", folder)
+	return c.open(ctx, func(out **C.plimsoll_engine_t) failure { return C.plimsoll_open_folder(path, c.options, out) })
+}
+
+// OpenConfig opens the engine of a configuration that [json.Marshal] accepts, such as a map.
+func OpenConfig(ctx context.Context, config any) (*Engine, error) {
+	c := newCall(read)
+	defer c.free()
+	encoded, err := json.MarshalIndent(config, "", " ")
+	if err != nil {
+		c.reject(err.Error(), err)
+	}
+	text := c.text("the configuration", string(encoded))
+	return c.open(ctx, func(out **C.plimsoll_engine_t) failure { return C.plimsoll_open_text(text, c.options, out) })
+}
+
+// Connect opens a client of the cluster at addresses such as "a:7947,b:7947". Each name is a Raft store.
+func Connect(ctx context.Context, addresses, secretFile string) (*Engine, error) {
+	c := newCall(read)
+	defer c.free()
+	nodes, secret := c.text("the addresses", addresses), c.text("the secret file", secretFile)
+	return c.open(ctx, func(out **C.plimsoll_engine_t) failure { return C.plimsoll_connect(nodes, secret, c.options, out) })
+}
+
+func (c *call) open(ctx context.Context, open func(**C.plimsoll_engine_t) failure) (*Engine, error) {
 	var opened *C.plimsoll_engine_t
-	if err := c.run(ctx, func() failure { return C.plimsoll_open(file, c.options, &opened) }); err != nil {
+	if err := c.run(ctx, func() failure { return open(&opened) }); err != nil {
 		return nil, err
 	}
 	engine := &Engine{stores: map[string]*Store{}, children: map[child]struct{}{}}

@@ -13,7 +13,17 @@ type Option struct {
 // TTL sets the time after which an entry expires, or for which a lock counts as held without a
 // renewal. 0 is the default: never for an entry, and 30 seconds for a lock.
 func TTL(ttl time.Duration) Option {
-	return Option{func(_ *call, o *C.plimsoll_options_t) { o.ttl = C.double(ttl.Seconds()) }}
+	return Option{func(c *call, o *C.plimsoll_options_t) { o.ttl, c.hasTTL = C.double(ttl.Seconds()), true }}
+}
+
+// InitialTTL sets the time after which an entry expires, if [Update] creates it.
+func InitialTTL(ttl time.Duration) Option {
+	return Option{func(c *call, o *C.plimsoll_options_t) {
+		if c.traits&updating == 0 {
+			c.reject("only Update takes the option InitialTTL", nil)
+		}
+		o.ttl, c.hasInitialTTL = C.double(ttl.Seconds()), true
+	}}
 }
 
 // IfAbsent requires that the key is absent. Otherwise the error is [ErrAlreadyExists].

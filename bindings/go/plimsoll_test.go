@@ -8,12 +8,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"math"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"reflect"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -317,5 +319,40 @@ func TestWriteWithoutQuorumHasUnknownOutcomeAndResolves(t *testing.T) {
 	}
 	if must(results, err)[0].Version != must(store.Entry(ctx, "k")).Version {
 		t.Errorf("%v is not the write in the store", results)
+	}
+}
+
+func TestMoreUpdatesThanThreadsTakeTurns(t *testing.T) {
+	_, store := open(t, "app:cache")
+	refusal := errors.New("no")
+	if _, err := plimsoll.Update(ctx, store, "k", func(int, bool) (int, error) { return 1, refusal }); err != refusal {
+		t.Fatal(err)
+	}
+	var group sync.WaitGroup
+	for i := 0; i < 600; i++ {
+		group.Add(1)
+		go func() {
+			defer group.Done()
+			must(plimsoll.Update(ctx, store, "k", func(old []byte, _ bool) ([]byte, error) { return append(old, 'x'), nil }))
+		}()
+	}
+	group.Wait()
+	var value any
+	if check(store.Get(ctx, "k", &value)); len(value.([]byte)) != 600 {
+		t.Fatal(value)
+	}
+}
+
+func TestHookLearnsThatTheNodeHasStopped(t *testing.T) {
+	lines, folder := make(chan string, 100), filepath.Join(t.TempDir(), "data")
+	plimsoll.OnWarning(func(level slog.Level, line string) { lines <- fmt.Sprint(level, " ", line) })
+	defer plimsoll.OnWarning(nil)
+	engine := must(plimsoll.OpenFolder(ctx, folder))
+	defer engine.Close()
+	store := must(engine.Store(ctx, "jobs"))
+	check(errors.Join(store.Set(ctx, "k", 1), os.Rename(folder, folder+"-moved")))
+	_ = store.Set(ctx, "k", 2)
+	if line := <-lines; !strings.HasPrefix(line, "ERROR plimsoll::") {
+		t.Fatal(line)
 	}
 }

@@ -2,17 +2,35 @@
 /// <reference lib="esnext.disposable" />
 
 /**
- * Opens the engine of a configuration file or folder.
+ * Opens the engine of a configuration: a file, a folder of such files, or an object with the same fields.
  *
  * Without one, the engine has the stores `app:cache`, `app:records`, `app:deployments` and `app:sessions`, with their
  * files in `.plimsoll/` below the working directory.
  */
-export function open(config?: string | URL): Promise<Engine>;
+export function open(config?: string | URL | Record<string, unknown>): Promise<Engine>;
+
+/** Opens a data folder without a configuration. Each name, such as `jobs`, is a Raft store. */
+export function openFolder(folder: string | URL): Promise<Engine>;
+
+/** Opens a client of the cluster at addresses such as `a:7947,b:7947`. Each name is a Raft store. The first call connects. */
+export function connect(addresses: string | readonly string[], options: { secretFile: string | URL }): Promise<Engine>;
+
+/** Passes the warnings and errors of this process's engines to a listener. Returns the function that removes it. */
+export function onWarning(listener: (warning: Warning) => void): () => void;
+
+export interface Warning {
+  level: "warn" | "error";
+  message: string;
+}
 
 /** The stores of a configuration. It stays open until `close`, or the end of the thread that has opened it. */
 export interface Engine extends AsyncDisposable {
   /** Returns the store with an id such as `app:cache`. `T` is the type of its values, which nothing checks. */
   store<T = unknown>(id: string): Promise<Store<T>>;
+  /** Returns the status of the node, with the keys that `plimsoll status --json` prints. */
+  status(): Promise<Record<string, unknown>>;
+  /** Writes the Raft stores and the durable CRDT stores to a file for `plimsoll restore`. Returns the ids of the others. */
+  backup(file: string | URL): Promise<string[]>;
   /** Cancels the waits, lets the other calls finish, and closes the stores. A lock that is still held is lost. */
   close(): Promise<void>;
 }
@@ -44,6 +62,25 @@ export interface Store<T = unknown> {
    * once. Only Raft stores support this.
    */
   resolve(error: PlimsollError): Promise<Entry<T> | boolean | (Entry<T> | boolean)[] | undefined>;
+
+  /**
+   * Replaces the value by a function of it, exactly once, and returns the new value. The entry keeps its deadline.
+   *
+   * `change` gets `default` or null for an absent key. It may run several times. If it throws, nothing is written.
+   */
+  update(key: string, change: (old: T) => T | PromiseLike<T>, options: UpdateOptions & { default: T }): Promise<T>;
+  update(key: string, change: (old: T | null) => T | PromiseLike<T>, options?: UpdateOptions): Promise<T>;
+  /** Adds an integer (default 1) like `update`, and returns the sum: a `bigint` beyond 2^53. An absent key counts as 0. */
+  increment(key: string, by?: number, options?: UpdateOptions): Promise<number>;
+
+  /** Returns all entries with a prefix, in order. It reads a page at a time. */
+  items(options?: { prefix?: string | undefined }): AsyncGenerator<Entry<T>, void, undefined>;
+  /** Returns the value of each key, or null. The values form no snapshot. */
+  getMany(keys: Iterable<string>): Promise<(T | null)[]>;
+  /** Writes any number of values. Only a batch of up to 128 keys and 1 MiB is atomic, in a store with transactions. */
+  setMany(items: Record<string, T> | Iterable<readonly [string, T]>, options?: SetOptions): Promise<void>;
+  /** Deletes any number of keys in such batches, and returns how many were present. */
+  deleteMany(keys: Iterable<string>): Promise<number>;
 
   /** Starts a watch. It reports each change from the moment at which the promise resolves. */
   watch(options?: WatchOptions): Promise<Watch<T>>;
@@ -85,6 +122,15 @@ export interface ListOptions {
 export interface SetOptions {
   /** Seconds until the entry expires. With 0 or without a `ttl`, it is permanent. */
   ttl?: number | undefined;
+}
+
+export interface UpdateOptions {
+  /** Replaces the deadline. With 0, the entry becomes permanent. */
+  ttl?: number | undefined;
+  /** Seconds until the entry expires, if the update creates it. */
+  initialTtl?: number | undefined;
+  /** Seconds to wait for other updates, and to retry; default 30. */
+  timeout?: number | undefined;
 }
 
 export interface DeleteOptions {

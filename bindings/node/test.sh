@@ -27,6 +27,7 @@ mkdir "$work/package" "$work/project"
 cd "$work/package"
 cp -r "$source"/{*.js,*.json,*.ts,README.md,lib,test} .
 ln -s "$tools/node_modules" .
+cp "$source/../../examples/payouts/payouts.mjs" .
 node_modules/.bin/eslint --max-warnings 0
 node_modules/.bin/tsc
 library=$target/debug/libplimsoll_node.so

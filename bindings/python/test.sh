@@ -7,7 +7,7 @@ PLIMSOLL=$(realpath "$(command -v "${PLIMSOLL:-plimsoll}")")
 cd "$(dirname "$0")"
 
 venv=$target/python
-tools=(gunicorn==27.0.1 mypy==2.5.0 pytest==9.2.0 ruff==0.17.8)
+tools=(gevent==26.9.0 gunicorn==27.0.1 mypy==2.5.0 pytest==9.2.0 ruff==0.17.8)
 if [ "$(cat "$venv/tools" 2>/dev/null)" != "${tools[*]}" ]; then
     python3 -m venv --clear "$venv"
     "$venv/bin/pip" install --quiet --disable-pip-version-check "${tools[@]}"
@@ -23,8 +23,8 @@ cp -r src/plimsoll "$package"
 cp "$library" "$package/_native.abi3.so"
 
 export PLIMSOLL PATH=$venv/bin:$PATH MYPY_CACHE_DIR=$venv/mypy
-ruff check --no-cache . ../conformance
+ruff check --no-cache --config ../ruff.toml . ../conformance ../../examples/tickets
 ruff format --no-cache --check --quiet . ../conformance
-mypy src/plimsoll tests bench.py cost.py ../conformance
+mypy src/plimsoll tests bench.py cost.py ../conformance ../../examples/tickets
 (cd "$venv" && stubtest plimsoll._native)
 pytest -q -p no:cacheprovider "$@"

@@ -7,7 +7,7 @@
 // Ownership  Pass each error and each result to plimsoll_free once, in any order. What its members
 //            point to is read-only, and is freed with it. Later versions may add members at the end.
 // Threads    Any number of threads may use an object at the same time, but not while one frees it.
-//            The library calls none of your code, and its own threads block signals.
+//            The library calls only your hook for warnings, and its own threads block signals.
 // Fork       A child may only free the objects of its parent. Other calls fail with PLIMSOLL_INVALID
 //            and the reason "forked". The child can open an engine of its own.
 
@@ -90,6 +90,9 @@ typedef struct plimsoll_lock_t plimsoll_lock_t;
 // Store of an engine.
 typedef struct plimsoll_store_t plimsoll_store_t;
 
+// Update of one key, for one thread at a time. Other updates of the key wait until it succeeds or is freed.
+typedef struct plimsoll_update_t plimsoll_update_t;
+
 // Stream of the changes in a store. Each change goes to one caller.
 typedef struct plimsoll_watch_t plimsoll_watch_t;
 
@@ -105,6 +108,11 @@ typedef struct plimsoll_error_t {
     // JSON object with details such as "reason", "version" or "index".
     const char *details;
 } plimsoll_error_t;
+
+// Result that is a JSON text.
+typedef struct plimsoll_report_t {
+    const char *json;
+} plimsoll_report_t;
 
 // Kind of a store, and what it supports.
 typedef struct plimsoll_info_t {
@@ -225,6 +233,25 @@ typedef struct plimsoll_options_t {
 extern "C" {
 #endif // __cplusplus
 
+// Returns the status of the node, as `plimsoll status --json` prints it for one node.
+struct plimsoll_error_t *plimsoll_status(const struct plimsoll_engine_t *engine,
+                                         const struct plimsoll_options_t *options,
+                                         struct plimsoll_report_t **status);
+
+// Writes the Raft stores and the durable CRDT stores to a file for `plimsoll restore`.
+//
+// `left_out` gets an array with the ids of the other stores, and may be NULL.
+struct plimsoll_error_t *plimsoll_backup(const struct plimsoll_engine_t *engine,
+                                         const char *file,
+                                         const struct plimsoll_options_t *options,
+                                         struct plimsoll_report_t **left_out);
+
+// Passes each warning and error of this process's engines to `hook`, as one line. NULL removes the hook.
+//
+// The hook runs on a thread of the library, one call at a time. It must return soon, and must not call
+// the library. When this function returns, the former hook no longer runs. A forked child has none.
+void plimsoll_on_warning(void (*hook)(void *context, bool is_error, const char *line), void *context);
+
 // Creates a token for the option `cancel`. The result is never NULL.
 struct plimsoll_cancel_t *plimsoll_cancel_new(void);
 
@@ -241,6 +268,22 @@ void plimsoll_cancel(const struct plimsoll_cancel_t *cancel);
 struct plimsoll_error_t *plimsoll_open(const char *path,
                                        const struct plimsoll_options_t *options,
                                        struct plimsoll_engine_t **engine);
+
+// Opens a data folder without a configuration. Each name, such as "jobs", is a Raft store.
+struct plimsoll_error_t *plimsoll_open_folder(const char *folder,
+                                              const struct plimsoll_options_t *options,
+                                              struct plimsoll_engine_t **engine);
+
+// Opens the engine of a configuration in JSON or YAML. Its paths start at the working directory.
+struct plimsoll_error_t *plimsoll_open_text(const char *config,
+                                            const struct plimsoll_options_t *options,
+                                            struct plimsoll_engine_t **engine);
+
+// Opens a client of the cluster at `addresses`, such as "a:7947,b:7947". Each name is a Raft store.
+struct plimsoll_error_t *plimsoll_connect(const char *addresses,
+                                          const char *secret_file,
+                                          const struct plimsoll_options_t *options,
+                                          struct plimsoll_engine_t **engine);
 
 // Closes the stores, stops the node, and ends the waits for locks and watches.
 //
@@ -364,6 +407,27 @@ struct plimsoll_error_t *plimsoll_resolve(const struct plimsoll_store_t *store,
                                           const struct plimsoll_error_t *error,
                                           const struct plimsoll_options_t *options,
                                           struct plimsoll_results_t **results);
+
+// Starts to change a value exactly once. Call `plimsoll_update_read` and `plimsoll_update_write` until there is a result.
+//
+// With `keeps_deadline`, the option `ttl` applies only to a new entry. `timeout` limits waits and retries.
+struct plimsoll_error_t *plimsoll_update(const struct plimsoll_store_t *store,
+                                         const char *key,
+                                         bool keeps_deadline,
+                                         double timeout,
+                                         const struct plimsoll_options_t *options,
+                                         struct plimsoll_update_t **update);
+
+// Reads the entry that the next write replaces. It is NULL if the key is absent.
+struct plimsoll_error_t *plimsoll_update_read(const struct plimsoll_update_t *update,
+                                              const struct plimsoll_options_t *options,
+                                              struct plimsoll_entry_t **entry);
+
+// Writes the new value. The result is NULL if nothing was written, and the update has to read again.
+struct plimsoll_error_t *plimsoll_update_write(const struct plimsoll_update_t *update,
+                                               const char *json,
+                                               const struct plimsoll_options_t *options,
+                                               struct plimsoll_result_t **result);
 
 // Starts a watch with the next change. Options: `prefix`, and `after` to start at a position.
 struct plimsoll_error_t *plimsoll_watch(const struct plimsoll_store_t *store,

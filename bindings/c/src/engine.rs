@@ -8,10 +8,10 @@ use std::mem::MaybeUninit;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use std::{fs, ptr, thread};
+use std::{fs, thread};
 
 use plimsoll::error::{Error, Result};
-use plimsoll_bindings::{Engine, load_config};
+use plimsoll_bindings::{Engine, Source, block_signals};
 use tokio::sync::oneshot;
 
 use crate::call::{Call, Canceled, canceled, or_default, panicked, wait};
@@ -41,21 +41,66 @@ pub extern "C" fn plimsoll_open(
     options: Options,
     engine: Option<&mut MaybeUninit<*mut plimsoll_engine_t>>,
 ) -> *mut plimsoll_error_t {
+    open(&options, engine, || {
+        Ok(path.optional("path")?.map_or(Source::Builtin, |it| Source::File(it.into())))
+    })
+}
+
+/// Opens a data folder without a configuration. Each name, such as "jobs", is a Raft store.
+#[unsafe(no_mangle)]
+pub extern "C" fn plimsoll_open_folder(
+    folder: Text,
+    options: Options,
+    engine: Option<&mut MaybeUninit<*mut plimsoll_engine_t>>,
+) -> *mut plimsoll_error_t {
+    open(&options, engine, || Ok(Source::Folder(folder.required("folder")?.into())))
+}
+
+/// Opens the engine of a configuration in JSON or YAML. Its paths start at the working directory.
+#[unsafe(no_mangle)]
+pub extern "C" fn plimsoll_open_text(
+    config: Text,
+    options: Options,
+    engine: Option<&mut MaybeUninit<*mut plimsoll_engine_t>>,
+) -> *mut plimsoll_error_t {
+    open(&options, engine, || Ok(Source::Text(config.required("config")?.into())))
+}
+
+/// Opens a client of the cluster at `addresses`, such as "a:7947,b:7947". Each name is a Raft store.
+#[unsafe(no_mangle)]
+pub extern "C" fn plimsoll_connect(
+    addresses: Text,
+    secret_file: Text,
+    options: Options,
+    engine: Option<&mut MaybeUninit<*mut plimsoll_engine_t>>,
+) -> *mut plimsoll_error_t {
+    open(&options, engine, || {
+        Ok(Source::Cluster(
+            addresses.required("addresses")?.into(),
+            secret_file.required("secret_file")?.into(),
+        ))
+    })
+}
+
+fn open(
+    options: &Options,
+    engine: Option<&mut MaybeUninit<*mut plimsoll_engine_t>>,
+    source: impl FnOnce() -> Result<Source>,
+) -> *mut plimsoll_error_t {
     Call::Read.guard(|_| {
         let slot = Slot::required(engine)?;
-        let path = path.optional("path")?.map(PathBuf::from);
-        let engine = open(path, options.read(&[])?.canceled()?.check()?)?;
+        let engine = open_on_thread(source()?, options.read(&[])?.canceled()?.check()?)?;
         slot.fill(|_| engine);
         Ok(())
     })
 }
 
-fn open(path: Option<PathBuf>, cancellation: Canceled) -> Result<plimsoll_engine_t> {
+fn open_on_thread(source: Source, cancellation: Canceled) -> Result<plimsoll_engine_t> {
     let (sender, receiver) = oneshot::channel();
     let thread = thread::Builder::new().name("plimsoll-open".into()).spawn(move || {
         block_signals();
         let _threads = Threads::keep();
-        let engine = load_config(path.as_deref()).and_then(plimsoll_bindings::open);
+        let engine = source.load().and_then(plimsoll_bindings::open);
         // If the caller has given up, this drops the engine, which closes it.
         _ = sender.send(engine.map(|engine| plimsoll_engine_t { engine, _threads }));
     });
@@ -65,19 +110,6 @@ fn open(path: Option<PathBuf>, cancellation: Canceled) -> Result<plimsoll_engine
     let result = wait(cancellation.or(receiver)).ok_or_else(canceled)?;
     thread.join().map_err(|panic| panicked(&*panic))?;
     result.expect("a thread that does not panic sends its result")
-}
-
-/// Blocks all signals in this thread, except those of its own faults.
-fn block_signals() {
-    let mut signals = MaybeUninit::uninit();
-    // SAFETY: `sigfillset` initializes the set before the other functions read it.
-    unsafe {
-        libc::sigfillset(signals.as_mut_ptr());
-        for fault in [libc::SIGBUS, libc::SIGFPE, libc::SIGILL, libc::SIGSEGV, libc::SIGSYS] {
-            libc::sigdelset(signals.as_mut_ptr(), fault);
-        }
-        libc::pthread_sigmask(libc::SIG_BLOCK, signals.as_ptr(), ptr::null_mut());
-    }
 }
 
 /// Closes the stores, stops the node, and ends the waits for locks and watches.

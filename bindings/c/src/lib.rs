@@ -10,6 +10,7 @@
 //! The rules at the top of the header, which are in `cbindgen.toml`, are the safety contract.
 #![allow(unsafe_code, non_camel_case_types)]
 
+mod admin;
 mod call;
 mod engine;
 mod error;
@@ -18,4 +19,5 @@ mod lock;
 mod memory;
 mod output;
 mod store;
+mod update;
 mod watch;

@@ -268,6 +268,20 @@ static void write_at_exit(void) {
     plimsoll_free(engine);
 }
 
+static void count_warning(void *count, bool is_error, const char *line) { *(int *)count += !is_error && strstr(line, "PLIMSOLL_CONFIG"); }
+
+static void hook_gets_the_warning_about_an_ignored_configuration(void) {
+    plimsoll_engine_t *other;
+    int count = 0;
+    plimsoll_on_warning(count_warning, &count);
+    setenv("PLIMSOLL_CONFIG", "app.yaml", 1);
+    OK(plimsoll_open(NULL, NULL, &other));
+    plimsoll_free(other);
+    unsetenv("PLIMSOLL_CONFIG");
+    plimsoll_on_warning(NULL, NULL);
+    CHECK(count == 1);
+}
+
 int main(void) {
     void (*const tests[])(void) = {
         null_arguments_are_invalid,
@@ -277,6 +291,7 @@ int main(void) {
         watch_continues_after_an_absent_key_and_after_another_watch,
         another_thread_cancels_each_kind_of_wait,
         objects_outlive_their_engine,
+        hook_gets_the_warning_about_an_ignored_configuration,
         sigpipe_in_any_thread_of_the_engine_is_harmless,
         forked_child_gets_errors_and_opens_again,
     };

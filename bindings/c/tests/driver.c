@@ -90,7 +90,11 @@ static void print_entry(const char *before, const plimsoll_entry_t *entry, const
 
 OP(open) {
     plimsoll_engine_t *opened;
-    TRY(plimsoll_open(member(request, "config"), NULL, &opened));
+    const char *given;
+    if ((given = member(request, "folder"))) TRY(plimsoll_open_folder(given, NULL, &opened));
+    else if ((given = member(request, "value"))) TRY(plimsoll_open_text(given, NULL, &opened));
+    else if ((given = member(request, "addresses"))) TRY(plimsoll_connect(given, member(request, "secret_file"), NULL, &opened));
+    else TRY(plimsoll_open(member(request, "config"), NULL, &opened));
     plimsoll_free(engine);
     engine = opened;
     return NULL;
@@ -212,10 +216,39 @@ static plimsoll_error_t *transact(void) {
     return NULL;
 }
 
+OP(update) {
+    const char *ttl = member(request, "ttl"), *initial = member(request, "initial_ttl"), *rival = member(request, "rival");
+    plimsoll_update_t *update;
+    plimsoll_entry_t *entry;
+    plimsoll_result_t *result = NULL;
+    plimsoll_error_t *error = plimsoll_update(store, KEY, !ttl, 30, PLIMSOLL_OPTIONS(.ttl = atof(ttl ? ttl : initial ? initial : "0")), &update);
+    for (int calls = 1; !error && !result && !(error = plimsoll_update_read(update, NULL, &entry)); calls++) {
+        char json[100];
+        snprintf(json, sizeof json, "\"%s%s\"", entry ? (const char *)entry->bytes : "", member(request, "append"));
+        plimsoll_free(entry);
+        if (calls == 1 && rival && plimsoll_set(store, KEY, rival, NULL)) abort();
+        error = plimsoll_update_write(update, json, NULL, &result);
+        if (result) printf("\"value\":%s,\"calls\":%d,", json, calls);
+    }
+    plimsoll_free(result);
+    plimsoll_free(update);
+    return error;
+}
+
+static plimsoll_error_t *op_report(const char *file) {
+    plimsoll_report_t *report;
+    plimsoll_error_t *error = file ? plimsoll_backup(engine, file, NULL, &report) : plimsoll_status(engine, NULL, &report);
+    if (report) printf("\"%s\":%s,", file ? "left_out" : "status", report->json);
+    plimsoll_free(report);
+    return error;
+}
+
 static plimsoll_error_t *answer(request_t *request) {
 #define IS(name) is(request, "op", name)
     if (IS("open")) return op_open(request);
     if (IS("store")) return op_store(request);
+    if (IS("update")) return op_update(request);
+    if (IS("status") || IS("backup")) return op_report(member(request, "file"));
     if (IS("info")) return describe();
     if (IS("get") || IS("entry")) return op_get(request);
     if (IS("set")) return plimsoll_set(store, KEY, member(request, "value"), OPTIONS);
@@ -236,7 +269,8 @@ static plimsoll_error_t *answer(request_t *request) {
     else if (IS("unwatch")) plimsoll_watch_close(watch);
     else if (IS("close")) plimsoll_close(engine);
     else if (IS("stage") && staged_count < STAGED_MAX) staged[staged_count++] = *request, request->line = NULL;
-    else if (!IS("hello")) abort();
+    else if (IS("hello")) printf("\"lacks\":[\"loops\"],");
+    else abort();
     print_flag("ok", ok);
     return NULL;
 }

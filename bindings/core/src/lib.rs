@@ -2,19 +2,21 @@
 //! that are safe after a `fork`, and the checks of arguments that the Rust API leaves to its types.
 
 mod signals;
+mod source;
+mod warnings;
 mod watch;
 
 use std::mem;
-use std::path::{Path, absolute};
 use std::time::Duration;
 
-use plimsoll::config::LoadOptions;
 use plimsoll::entry::{Condition, Version};
 use plimsoll::error::{Error, Outcome, Result};
 use plimsoll::{Config, Plimsoll, blocking};
 use tokio::runtime::Handle;
 
 pub use signals::block_signals;
+pub use source::{IGNORED_CONFIG, Source};
+pub use warnings::{Hook, set_hook};
 pub use watch::SharedWatch;
 
 // SAFETY: `sqlite_locks.c` defines this function, which any thread may call at any time.
@@ -26,21 +28,6 @@ unsafe extern "C" {
 
 /// Engine that runs on its own thread. Clones share it, and the thread ends with the last clone.
 pub type Engine = Owned<Plimsoll>;
-
-/// Returns the configuration in a file or folder, or the built-in one in the working directory.
-///
-/// Its paths are absolute, so that the program may change its working directory later.
-///
-/// # Errors
-/// `INVALID` if the configuration can't be read.
-pub fn load_config(path: Option<&Path>) -> Result<Config> {
-    let absolute = absolute(path.unwrap_or(Path::new(".")))
-        .map_err(|error| Error::invalid(format!("the path of the configuration: {error}")))?;
-    match path {
-        Some(_) => Config::load(absolute, LoadOptions::default()),
-        None => Ok(Config::builtin(absolute)),
-    }
-}
 
 /// Opens an engine. This blocks the thread until the stores with `auto_start` are open.
 ///

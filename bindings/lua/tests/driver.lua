@@ -67,7 +67,41 @@ function ops.hello()
   return {lacks = math.type and {"shapes"} or {"shapes", "int64", "whole_floats"}}
 end
 
-function ops.open(request) engine = must(plimsoll.open(request.config)) end
+function ops.open(request)
+  if request.folder then
+    engine = must(plimsoll.open_folder(request.folder))
+  elseif request.addresses then
+    engine = must(plimsoll.connect(request.addresses, {secret_file = request.secret_file}))
+  else
+    engine = must(plimsoll.open(request.value and value_of(request) or request.config))
+  end
+end
+
+function ops.update(request)
+  local calls, options = 0, {default = "", ttl = seconds(request.ttl), initial_ttl = seconds(request.initial_ttl)}
+  local value = must(store:update(request.key, function(old)
+    calls = calls + 1
+    if calls == 1 and request.rival then must(store:set(request.key, json.decode(request.rival))) end
+    return old .. request.append
+  end, options))
+  return {value = value, calls = calls}
+end
+
+function ops.increment(request)
+  return {value = must(store:increment(request.key, seconds(request.by), {initial_ttl = seconds(request.initial_ttl)}))}
+end
+
+function ops.items(request)
+  local items = array {}
+  for entry in store:items(request.prefix) do items[#items + 1] = entry_to_json(entry) end
+  return {items = items}
+end
+
+function ops.get_many(request) return {value = must(store:get_many(value_of(request)))} end
+function ops.set_many(request) must(store:set_many(value_of(request), seconds(request.ttl))) end
+function ops.delete_many(request) return {count = must(store:delete_many(value_of(request)))} end
+function ops.status() return {status = must(engine.status())} end
+function ops.backup(request) return {left_out = must(engine.backup(request.file))} end
 function ops.close() must(engine.close()) end
 function ops.store(request) store = must(engine.store.get(request.id)) end
 function ops.info() return must(store:info()) end

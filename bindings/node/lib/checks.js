@@ -1,7 +1,7 @@
 // Checks the types of arguments. The engine checks their values. `name` is the name of an argument, for messages.
 "use strict";
 
-const { invalid } = require("./error.js");
+const { PlimsollError, invalid } = require("./error.js");
 
 /**
  * Returns a name such as `number`, `null`, `Array` or `Date`. Only a plain object is an `Object`.
@@ -55,6 +55,28 @@ function signal(name, value) {
   return value;
 }
 
+/** @type {(name: string, value: unknown) => void} */
+function callable(name, value) {
+  if (typeof value !== "function") throw invalid(`${name} must be a function, not ${typeOf(value)}`);
+}
+
+/**
+ * Converts each item of an iterable. A string is none, because its characters are never meant.
+ *
+ * @type {<T>(name: string, value: any, convert: (item: any) => T) => T[]}
+ */
+function each(name, value, convert) {
+  if (typeof value !== "object" || !value?.[Symbol.iterator]) throw invalid(`${name} must be an array, not ${typeOf(value)}`);
+  return Array.from(value, (item, index) => {
+    try {
+      return convert(item);
+    } catch (error) {
+      if (error instanceof PlimsollError) error.details.index = index + 1;
+      throw error;
+    }
+  });
+}
+
 /**
  * Returns the options that are neither null nor undefined. An unknown option is an error: a misspelled condition would
  * otherwise make a write unconditional.
@@ -82,4 +104,4 @@ function options(given, checks) {
   return checked;
 }
 
-module.exports = { count, flag, options, seconds, signal, text, typeOf };
+module.exports = { callable, count, each, flag, options, seconds, signal, text, typeOf };

@@ -7,7 +7,9 @@
  * @typedef {{ op: string, key: string, value?: string, ttl?: number, ifAbsent?: boolean, ifVersion?: string }} Write
  *
  * @typedef {object} Engine
- * @property {(id: number, path: string | undefined, folder: string, variables: object) => void} open
+ * @property {(id: number, kind: string, text: string, path: string, base: string, variables: object) => void} open
+ * @property {(id: number) => void} status
+ * @property {(id: number, file: string) => void} backup
  * @property {(id: number, storeId: string) => void} store
  * @property {(id: number) => void} close
  *
@@ -19,14 +21,21 @@
  * @property {(id: number, write: Write) => void} write
  * @property {(id: number, writes: Write[]) => void} transact
  * @property {(id: number, operation: string | undefined) => void} resolve
+ * @property {(id: number, keys: string[]) => void} readMany
+ * @property {(id: number, keys: string[], payloads: string[], ttl: number) => void} writeMany
+ * @property {(id: number, key: string, times: object) => Wait} update
+ * @property {(id: number, key: string, by: number, times: object) => void} increment
  * @property {(id: number, prefix: string, after: string | undefined) => Wait} watch
  * @property {(id: number, endId: number, key: string, times: object) => Wait} lock
  *
  * @typedef {{ next(id: number): Wait, position(): string | null, close(): void }} Watch
  * @typedef {{ token(): number, isHeld(): boolean, release(id: number): void }} Lock
+ * @typedef {{ read(id: number): Wait, write(id: number, payload: string): void, end(): void }} Update
+ *
+ * @typedef {{ VALUE_BYTES_MAX: number, VALUE_DEPTH_MAX: number, IGNORED_CONFIG: string }} Constants
  */
 
-/** @type {{ Engine: new (callback: Callback) => Engine, VALUE_BYTES_MAX: number, VALUE_DEPTH_MAX: number }} */
+/** @type {{ Engine: new (callback: Callback) => Engine, subscribe(thread: number, callback: Callback): void } & Constants} */
 // @ts-expect-error TypeScript can't read an addon.
 const addon = require("../plimsoll.node");
 

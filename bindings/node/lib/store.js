@@ -4,7 +4,7 @@ const { call, expectReply, toError } = require("./calls.js");
 const check = require("./checks.js");
 const { PlimsollError, invalid } = require("./error.js");
 const { Lock } = require("./lock.js");
-const { decodeEntry, encode } = require("./values.js");
+const { decode, decodeEntry, encode } = require("./values.js");
 const { Watch } = require("./watch.js");
 
 /** @import * as api from "../index" */
@@ -16,6 +16,10 @@ const OPTIONS = {
   delete: { ifVersion: check.text },
   check: { ifAbsent: check.flag, ifVersion: check.text },
 };
+const INCREMENT_OPTIONS = { ttl: check.seconds, initialTtl: check.seconds, timeout: check.seconds };
+/** @type {(name: string, value: unknown) => string} */
+const toPayload = (_, value) => encode(value);
+const UPDATE_OPTIONS = { ...INCREMENT_OPTIONS, default: toPayload };
 const LIST_OPTIONS = { prefix: check.text, after: check.text, limit: check.count };
 const WATCH_OPTIONS = { prefix: check.text, after: check.text, signal: check.signal };
 const LOCK_OPTIONS = { ttl: check.seconds, wait: check.seconds, clockBound: check.seconds, signal: check.signal };
@@ -92,10 +96,84 @@ class Store {
   transact(operations) {
     return withOutcome(() => {
       if (!Array.isArray(operations)) throw invalid(`the operations must be an array, not ${check.typeOf(operations)}`);
-      const writes = Array.from(operations, toWriteOfTransaction);
+      const writes = check.each("the operations", operations, toWriteOfTransaction);
       /** @type {(result: any, index: number) => unknown} */
       const toResult = (result, index) => (writes[index].op === "put" ? decodeEntry(result, writes[index].value) : result);
       return send((id) => this.#store.transact(id, writes), (results) => results.map(toResult));
+    });
+  }
+
+  /** @type {(key: string, change: (old: any) => unknown, options?: object) => Promise<any>} */
+  async update(key, change, options) {
+    /** @type {{ update: native.Update, fallback: string }} */
+    const { update, fallback } = await withOutcome(async () => {
+      check.text("the key", key);
+      check.callable("the change", change);
+      const { default: fallback = "null", ...times } = check.options(options, UPDATE_OPTIONS);
+      return { update: await call((id) => this.#store.update(id, key, times)), fallback };
+    });
+    try {
+      for (;;) {
+        const seen = await withOutcome(() => call((id) => update.read(id)));
+        // An error of the function belongs to the caller, and stays as it is.
+        const value = await change(decode(seen?.value ?? fallback));
+        const written = await withOutcome(() => {
+          if (value === undefined) throw invalid("the function of the update has returned nothing; return the new value");
+          const payload = encode(value);
+          // Only `resolve` answers with an entry.
+          return send((id) => update.write(id, payload), (it) => (it === true ? [decode(payload)] : it && decodeEntry(it, payload)));
+        });
+        if (written) return written[0];
+      }
+    } finally {
+      update.end();
+    }
+  }
+
+  /** @type {(key: string, by?: number, options?: object) => Promise<number>} */
+  increment(key, by = 1, options = {}) {
+    return withOutcome(() => {
+      check.text("the key", key);
+      if (!Number.isSafeInteger(by)) throw invalid(`the step must be a safe integer, not ${typeof by === "number" ? by : check.typeOf(by)}`);
+      const times = check.options(options, INCREMENT_OPTIONS);
+      return send((id) => this.#store.increment(id, key, by, times), (it) => (typeof it === "string" ? decode(it) : decodeEntry(it)));
+    });
+  }
+
+  /** @type {api.Store<any>["items"]} */
+  async *items(options) {
+    const { prefix } = check.options(options, { prefix: check.text });
+    for (let after = "", hasMore = true, items; hasMore; ) {
+      ({ items, cursor: after, hasMore } = await this.list({ prefix, after, limit: 1000 }));
+      yield* items;
+    }
+  }
+
+  /** @type {api.Store<any>["getMany"]} */
+  async getMany(keys) {
+    const checked = toKeys(keys);
+    /** @type {({ value: string } | null)[]} */
+    const found = await call((id) => this.#store.readMany(id, checked));
+    return found.map((entry) => entry && decode(entry.value));
+  }
+
+  /** @type {api.Store<any>["setMany"]} */
+  setMany(items, options) {
+    return withOutcome(async () => {
+      const { ttl = 0 } = check.options(options, SET_OPTIONS);
+      const pairs = check.each("the items", check.typeOf(items) === "Object" ? Object.entries(items) : items, (pair) => {
+        if (!Array.isArray(pair) || pair.length !== 2) throw invalid("an item must be an array of a key and a value");
+        return [check.text("the key", pair[0]), encode(pair[1])];
+      });
+      await call((id) => this.#store.writeMany(id, pairs.map(([key]) => key), pairs.map(([, payload]) => payload), ttl));
+    });
+  }
+
+  /** @type {api.Store<any>["deleteMany"]} */
+  deleteMany(keys) {
+    return withOutcome(() => {
+      const checked = toKeys(keys);
+      return call((id) => this.#store.writeMany(id, checked, [], 0));
     });
   }
 
@@ -153,17 +231,17 @@ function toWrite(op, key, value, options) {
   return op === "put" ? { ...write, value: encode(value) } : write;
 }
 
-/** @type {(operation: any, index: number) => native.Write} */
-function toWriteOfTransaction(operation, index) {
-  try {
-    const { op, key, value, ...options } = operation ?? {};
-    if (!Object.keys(OPTIONS).includes(op)) throw invalid('op must be "put", "delete" or "check"');
-    if (op !== "put" && value !== undefined) throw invalid(`a ${op} has no value`);
-    return toWrite(op, key, value, options);
-  } catch (error) {
-    if (error instanceof PlimsollError) error.details.index = index + 1;
-    throw error;
-  }
+/** @type {(operation: any) => native.Write} */
+function toWriteOfTransaction(operation) {
+  const { op, key, value, ...options } = operation ?? {};
+  if (!Object.keys(OPTIONS).includes(op)) throw invalid('op must be "put", "delete" or "check"');
+  if (op !== "put" && value !== undefined) throw invalid(`a ${op} has no value`);
+  return toWrite(op, key, value, options);
+}
+
+/** @param {unknown} keys */
+function toKeys(keys) {
+  return check.each("the keys", keys, (key) => check.text("the key", key));
 }
 
 /**

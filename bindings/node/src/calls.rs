@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use napi::Status;
-use napi::bindgen_prelude::{Either4, FnArgs};
+use napi::bindgen_prelude::{Either5, FnArgs};
 use napi::threadsafe_function::{ThreadsafeFunction, ThreadsafeFunctionCallMode};
 use napi_derive::napi;
 use plimsoll::error::{Error, ErrorKind, Result};
@@ -19,13 +19,13 @@ use plimsoll_bindings::Engine;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
-use crate::{Lock, Store, Watch, convert};
+use crate::{Lock, Store, Update, Watch, convert};
 
 /// Maximum time for which an engine that was not closed delays the end of its JavaScript thread.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// JSON text, or an object.
-pub type Answer = Either4<String, Store, Watch, Lock>;
+pub type Answer = Either5<String, Store, Watch, Lock, Update>;
 
 /// The id of a call, whether it has succeeded, and its answer or the JSON of its error.
 type Arguments = FnArgs<(i64, bool, Answer)>;

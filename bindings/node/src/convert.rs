@@ -35,13 +35,7 @@ impl Write {
         let condition = condition(self.if_absent.unwrap_or(false), if_version)?;
         match (self.op.as_str(), self.value) {
             ("put", Some(text)) => {
-                // For the engine, a bad payload is damaged data. Here it is a value over a limit.
-                let (value, shape) = payload::decode_shaped(text.as_bytes()).map_err(|error| {
-                    let details = error.details().iter();
-                    details.fold(Error::invalid(error.message()), |invalid, (name, detail)| {
-                        invalid.with_detail(name, detail.clone())
-                    })
-                })?;
+                let (value, shape) = value(&text)?;
                 shapes.insert(&key, shape);
                 let ttl = Ttl::from_seconds(self.ttl.unwrap_or(0.0))?;
                 Ok(Operation::Put { key, value, options: PutOptions { ttl, condition } })
@@ -57,6 +51,16 @@ impl Write {
             (op, _) => Err(Error::invalid(format!("{op:?} is no operation"))),
         }
     }
+}
+
+pub fn value(text: &str) -> Result<(Value, Shape)> {
+    // For the engine, a bad payload is damaged data. Here it is a value over a limit.
+    payload::decode_shaped(text.as_bytes()).map_err(|error| {
+        let details = error.details().iter();
+        details.fold(Error::invalid(error.message()), |invalid, (name, detail)| {
+            invalid.with_detail(name, detail.clone())
+        })
+    })
 }
 
 pub fn info(info: &Info) -> Json {
@@ -113,7 +117,8 @@ pub fn results(results: &[OperationResult]) -> Json {
 pub fn resolved(write: &ResolvedWrite) -> Json {
     match write {
         ResolvedWrite::Set => Json::Null,
-        ResolvedWrite::Put(entry) => written(entry),
+        // The caller of `increment` does not know the value.
+        ResolvedWrite::Put(put) => entry(put, &Shapes::default()).unwrap_or_else(|_| written(put)),
         ResolvedWrite::Deleted(was_present) => Json::Bool(*was_present),
         ResolvedWrite::Transacted(all) => results(all),
     }

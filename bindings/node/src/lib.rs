@@ -10,14 +10,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use napi::Env;
+use napi::threadsafe_function::ThreadsafeFunctionCallMode::NonBlocking;
 use napi_derive::napi;
-use plimsoll::Config;
 use plimsoll::config::{Environment, LoadOptions};
-use plimsoll::entry::{ListQuery, Operation, Shapes, Version};
+use plimsoll::entry::{ListQuery, Operation, Shapes, Ttl, Version};
 use plimsoll::error::{Error, Outcome};
 use plimsoll::limits;
-use plimsoll::store::{self, LockOptions, StoreHandle, WatchQuery};
-use plimsoll_bindings::{SharedWatch, duration};
+use plimsoll::store::{self, LockOptions, StoreHandle, UpdateOptions, WatchQuery};
+use plimsoll_bindings::{SharedWatch, Source, duration, set_hook};
 use serde_json::json;
 
 use calls::{Answer, Callback, Link, Wait};
@@ -30,6 +30,21 @@ pub const VALUE_BYTES_MAX: u32 = limits::VALUE_BYTES_MAX as u32;
 /// Maximum nesting of a value.
 #[napi]
 pub const VALUE_DEPTH_MAX: u32 = limits::VALUE_DEPTH_MAX as u32;
+
+/// Warning for a program that ignores `PLIMSOLL_CONFIG`.
+#[napi]
+pub const IGNORED_CONFIG: &str = plimsoll_bindings::IGNORED_CONFIG;
+
+/// Passes each warning to a callback until its thread ends, with true for an error in place of the success.
+#[napi(catch_unwind)]
+pub fn subscribe(env: Env, thread: u32, callback: Callback) -> napi::Result<()> {
+    env.add_env_cleanup_hook(thread, |thread| set_hook(thread, None))?;
+    let hook = move |is_error, line: &str| {
+        _ = callback.call((0, is_error, Answer::A(line.into())).into(), NonBlocking)
+    };
+    set_hook(thread, Some(Box::new(hook)));
+    Ok(())
+}
 
 /// Engine, from before it opens until it is closed.
 #[napi]
@@ -50,22 +65,38 @@ impl Engine {
         Ok(Self(link))
     }
 
-    /// Opens the configuration at `path`, or the built-in one in `folder`. Both are absolute.
+    /// Opens a `Source`, whose paths start at `base`.
     ///
     /// `variables` is `process.env`, which in a worker thread is not the environment of the process.
     #[napi(catch_unwind)]
     pub fn open(
         &self,
         id: i64,
-        path: Option<String>,
-        folder: String,
+        kind: String,
+        text: String,
+        path: String,
+        base: String,
         variables: HashMap<String, String>,
     ) {
         let environment = Environment::Fixed(variables.into_iter().collect());
-        self.0.open(id, move || match path {
-            Some(path) => Config::load(path, LoadOptions { environment, ..Default::default() }),
-            None => Ok(Config::builtin(folder)),
+        let options = LoadOptions { environment, ..Default::default() };
+        self.0.open(id, move || {
+            Source::named(&kind, text, path.into())?.load_in(base.as_ref(), options)
         });
+    }
+
+    /// Answers with the status of the node.
+    #[napi(catch_unwind)]
+    pub fn status(&self, id: i64) {
+        let engine = self.0.engine();
+        self.0.call(id).run(async move { engine?.0.status_json().await.map(Answer::A) });
+    }
+
+    /// Answers with the ids of the stores that the backup leaves out.
+    #[napi(catch_unwind)]
+    pub fn backup(&self, id: i64, file: String) {
+        let engine = self.0.engine();
+        self.0.call(id).run_json(async move { Ok(engine?.0.backup(file).await?.into()) });
     }
 
     /// Answers with a store.
@@ -168,6 +199,48 @@ impl Store {
         call.run_json(async move { Ok(convert::resolved(&store.resolve(&error).await?)) });
     }
 
+    /// Answers with an entry or null for each key.
+    #[napi(catch_unwind)]
+    pub fn read_many(&self, id: i64, keys: Vec<String>) {
+        let store = self.handle.clone();
+        self.link.call(id).run_json(async move {
+            store.read_many(&keys).await?.iter().map(convert::read).collect()
+        });
+    }
+
+    /// Writes the payloads, or without any deletes the keys. Answers with the number of deleted entries.
+    #[napi(catch_unwind)]
+    pub fn write_many(&self, id: i64, keys: Vec<String>, payloads: Vec<String>, ttl: f64) {
+        let store = self.handle.clone();
+        self.link.call(id).run_json(async move {
+            let items = keys.into_iter().enumerate().map(|(index, key)| {
+                let value = payloads.get(index).map(|it| convert::value(it)).transpose();
+                Ok((key, value.map_err(|error| error.with_detail("index", index + 1))?))
+            });
+            let items = items.collect::<Result<_, Error>>()?;
+            Ok(store.write_many(items, Ttl::from_seconds(ttl)?).await?.into())
+        });
+    }
+
+    /// Answers with an update, when it has its turn.
+    #[napi(catch_unwind)]
+    pub fn update(&self, id: i64, key: String, times: UpdateTimes) -> Wait {
+        let (link, store) = (Arc::clone(&self.link), self.handle.clone());
+        self.link.call(id).wait(async move {
+            let update = Arc::new(store.start_update(&key, times.options()?).await?);
+            Ok(Answer::E(Update { link, update }))
+        })
+    }
+
+    /// Answers with the digits of the sum.
+    #[napi(catch_unwind)]
+    pub fn increment(&self, id: i64, key: String, by: i64, times: UpdateTimes) {
+        let store = self.handle.clone();
+        self.link.call(id).run_json(async move {
+            Ok(store.increment(&key, by, times.options()?).await?.to_string().into())
+        });
+    }
+
     /// Answers with a watch.
     #[napi(catch_unwind)]
     pub fn watch(&self, id: i64, prefix: String, after: Option<String>) -> Wait {
@@ -199,6 +272,58 @@ impl Store {
             tokio::spawn(end.hold(Arc::clone(&lock)));
             Ok(Answer::D(Lock { link, lock }))
         })
+    }
+}
+
+/// Options of an update, in seconds.
+#[napi(object, object_to_js = false)]
+pub struct UpdateTimes {
+    /// Time to live that replaces the deadline.
+    pub ttl: Option<f64>,
+    /// Time to live of a new entry.
+    pub initial_ttl: Option<f64>,
+    /// Limit of waits and retries.
+    pub timeout: Option<f64>,
+}
+
+impl UpdateTimes {
+    fn options(&self) -> Result<UpdateOptions, Error> {
+        UpdateOptions::from_seconds(self.ttl, self.initial_ttl, self.timeout)
+    }
+}
+
+/// Update that has its turn.
+#[napi]
+pub struct Update {
+    link: Arc<Link>,
+    update: Arc<store::Update>,
+}
+
+#[napi]
+impl Update {
+    /// Answers with the entry, or null.
+    #[napi(catch_unwind)]
+    pub fn read(&self, id: i64) -> Wait {
+        let update = Arc::clone(&self.update);
+        self.link
+            .call(id)
+            .wait(async move { Ok(Answer::A(convert::read(&update.read().await?)?.to_string())) })
+    }
+
+    /// Answers with true if the payload is written, and false if the update has to read again.
+    #[napi(catch_unwind)]
+    pub fn write(&self, id: i64, payload: String) {
+        let update = Arc::clone(&self.update);
+        self.link.call(id).run_json(async move {
+            let (value, shape) = convert::value(&payload)?;
+            Ok(update.write(value, &shape).await?.is_some().into())
+        });
+    }
+
+    /// Ends the turn.
+    #[napi(catch_unwind)]
+    pub fn end(&self) {
+        self.update.end();
     }
 }
 

@@ -3,7 +3,7 @@
 
 const { once } = require("node:events");
 const { createInterface } = require("node:readline");
-const { PlimsollError, open } = require("plimsoll-kv");
+const { PlimsollError, connect, open, openFolder } = require("plimsoll-kv");
 
 const SPECIAL_FLOATS = { inf: Infinity, "-inf": -Infinity, nan: NaN };
 
@@ -50,7 +50,32 @@ const staged = [];
 
 const OPERATIONS = {
   hello: () => ({ lacks: ["whole_floats"] }),
-  open: async ({ config }) => void (engine = await open(config)),
+  async open({ config, value, folder, addresses, secret_file: secretFile }) {
+    if (addresses) engine = await connect(addresses, { secretFile });
+    else engine = await (folder === undefined ? open(value ? toValue(value) : config) : openFolder(folder));
+  },
+  status: async () => ({ status: await engine.status() }),
+  backup: async ({ file }) => ({ left_out: await engine.backup(file) }),
+  async update({ key, append, rival, ttl, initial_ttl }) {
+    let calls = 0;
+    const change = async (old) => {
+      if (++calls === 1 && rival) await store.set(key, toValue(rival));
+      return old + append;
+    };
+    return { value: await store.update(key, change, { default: "", ttl: number(ttl), initialTtl: number(initial_ttl) }), calls };
+  },
+  increment: async ({ key, by, initial_ttl }) => ({ value: await store.increment(key, number(by), { initialTtl: number(initial_ttl) }) }),
+  async items({ prefix }) {
+    const items = [];
+    for await (const entry of store.items({ prefix })) items.push(toEntry(entry));
+    return { items };
+  },
+  async get_many({ value }) {
+    const values = await store.getMany(toValue(value));
+    return { value: Object.fromEntries(toValue(value).map((key, index) => [key, values[index] ?? undefined])) };
+  },
+  set_many: ({ value, ttl }) => store.setMany(toValue(value), { ttl: number(ttl) }),
+  delete_many: async ({ value }) => ({ count: await store.deleteMany(toValue(value)) }),
   store: async ({ id }) => void (store = await engine.store(id)),
   async info() {
     const info = await store.info();

@@ -19,8 +19,8 @@ test("examples of the README print their comments, also in a second run", async 
 });
 
 test("require and import give the same objects", async () => {
-  const { open, PlimsollError } = await import("plimsoll-kv");
-  assert.deepEqual(require("plimsoll-kv"), { open, PlimsollError });
+  const { connect, onWarning, open, openFolder, PlimsollError } = await import("plimsoll-kv");
+  assert.deepEqual(require("plimsoll-kv"), { connect, onWarning, open, openFolder, PlimsollError });
 });
 
 test("`await using` of TypeScript releases a lock, and closes a watch and an engine", async () => {

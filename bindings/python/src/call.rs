@@ -13,7 +13,9 @@ use plimsoll::error::{Error, Outcome, Result};
 use plimsoll_bindings::Owned;
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PySystemExit;
+use pyo3::intern;
 use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
 use tokio::task::JoinHandle;
 
 use crate::results::{OrRaise, raise};
@@ -110,11 +112,21 @@ impl Call {
 
 #[pymethods]
 impl Call {
+    /// Waits for the result. In a program with gevent, the other greenlets run meanwhile.
+    fn wait(this: &Bound<'_, Self>) -> PyResult<Py<PyAny>> {
+        static MODULES: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+        let py = this.py();
+        if MODULES.import(py, "sys", "modules")?.contains(intern!(py, "gevent.hub"))? {
+            return py.import("plimsoll._gevent")?.call_method1("wait", (this,)).map(Bound::unbind);
+        }
+        this.try_borrow_mut()?.block(py)
+    }
+
     /// Waits for the result without the GIL. An exception of a signal handler cancels the call.
     ///
     /// The work starts on this thread, which saves short calls two changes of thread. It moves to the
     /// engine before this thread needs the GIL again, because other calls may wait for something that it holds.
-    fn wait(&mut self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+    fn block(&mut self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         let mut wait = || loop {
             if let Poll::Ready(reply) = py.detach(|| self.run_briefly()).or_raise()? {
                 return reply(py);

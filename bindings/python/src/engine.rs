@@ -10,7 +10,7 @@ use std::time::Duration;
 use plimsoll::entry::{Change, Shapes};
 use plimsoll::error::{Error, Result};
 use plimsoll::store;
-use plimsoll_bindings::{Owned, SharedWatch, duration, load_config};
+use plimsoll_bindings::{Owned, SharedWatch, Source, duration};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use tokio::sync::oneshot;
@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use crate::call::{Call, lock, panic_error, plain};
 use crate::results::{self, OrRaise};
 use crate::store::Store;
+use crate::value::Seconds;
 
 /// Configuration, which a forked child opens again without reading the file.
 #[pyclass(frozen, module = "plimsoll._native")]
@@ -27,8 +28,16 @@ pub struct Config(plimsoll::Config);
 #[pymethods]
 impl Config {
     #[new]
-    fn new(py: Python<'_>, path: Option<PathBuf>) -> PyResult<Self> {
-        py.detach(|| load_config(path.as_deref())).map(Self).or_raise()
+    fn new(
+        py: Python<'_>,
+        kind: &str,
+        text: String,
+        path: PathBuf,
+        base: PathBuf,
+    ) -> PyResult<Self> {
+        py.detach(|| Source::named(kind, text, path)?.load_in(&base, Default::default()))
+            .map(Self)
+            .or_raise()
     }
 
     /// Opens an engine on another thread, so that Ctrl-C can end the wait.
@@ -55,6 +64,14 @@ impl Engine {
             owner.adopt(engine.store(&id).await?).map(Store)
         };
         Call::new(&self.0, open, plain)
+    }
+
+    fn status(&self) -> PyResult<Call> {
+        Call::new(&self.0, |engine| async move { engine.status_json().await }, plain)
+    }
+
+    fn backup(&self, file: PathBuf) -> PyResult<Call> {
+        Call::new(&self.0, |engine| async move { engine.backup(file).await }, plain)
     }
 
     /// Starts to close the engine, unless it belongs to a parent process. The call only waits for that.
@@ -110,7 +127,7 @@ impl Watch {
     }
 
     /// Waits until there is something to take.
-    fn ready(&self, timeout: Option<f64>) -> PyResult<Call> {
+    fn ready(&self, timeout: Option<Seconds>) -> PyResult<Call> {
         let limit = time_limit(timeout)?;
         let ready = |this: Arc<Lookahead>| async move {
             let filled = tokio::time::timeout(limit, this.fill()).await;
@@ -155,7 +172,7 @@ impl Lock {
         self.0.is_inherited()
     }
 
-    fn lost(&self, seconds: Option<f64>) -> PyResult<Call> {
+    fn lost(&self, seconds: Option<Seconds>) -> PyResult<Call> {
         let limit = time_limit(seconds)?;
         let lost = |lock: Arc<store::Lock>| async move { timeout(limit, lock.lost()).await.ok() };
         Call::new(&self.0, lost, |py, reason| {
@@ -172,6 +189,6 @@ impl Lock {
     }
 }
 
-fn time_limit(timeout: Option<f64>) -> PyResult<Duration> {
-    duration("timeout", timeout.unwrap_or(f64::INFINITY)).or_raise()
+fn time_limit(timeout: Option<Seconds>) -> PyResult<Duration> {
+    duration("timeout", timeout.map_or(f64::INFINITY, |it| it.0)).or_raise()
 }

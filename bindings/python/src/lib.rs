@@ -8,6 +8,7 @@
 
 mod call;
 mod engine;
+mod log;
 mod results;
 mod store;
 mod value;
@@ -19,7 +20,11 @@ mod _native {
     #[pymodule_export]
     use crate::engine::{Config, Engine, Lock, Watch};
     #[pymodule_export]
+    use crate::log::Log;
+    #[pymodule_export]
     use crate::results::begin_exit;
     #[pymodule_export]
-    use crate::store::Store;
+    use crate::store::{Store, Update};
+    #[pymodule_export]
+    const IGNORED_CONFIG: &str = plimsoll_bindings::IGNORED_CONFIG;
 }

@@ -6,15 +6,17 @@ use plimsoll::entry::{
     Condition, Key, ListQuery, Operation, OperationResult, PutOptions, Shapes, Ttl, Version,
 };
 use plimsoll::error::{Error, Outcome, Result};
-use plimsoll::store::{LockOptions, ResolvedWrite, StoreHandle, WatchQuery};
+use plimsoll::store::{self, LockOptions, ResolvedWrite, StoreHandle, UpdateOptions, WatchQuery};
+use plimsoll::value::{Shape, Value};
 use plimsoll_bindings::{Owned, condition, duration};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
+use pyo3::types::PyDict;
 
 use crate::call::{Call, plain};
 use crate::engine::{Lock, Lookahead, Watch};
 use crate::results::{self, OrRaise, raise};
-use crate::value::{from_python, to_python};
+use crate::value::{Seconds, from_python, to_python};
 
 #[pyclass(frozen, module = "plimsoll._native")]
 pub struct Store(pub Owned<StoreHandle>);
@@ -24,12 +26,16 @@ pub struct Store(pub Owned<StoreHandle>);
 struct WrittenShapes(Shapes);
 
 /// Operation of a transaction: its type, key, value, ttl, `if_absent` and `if_version`.
-type Step<'py> = (String, String, Bound<'py, PyAny>, Option<f64>, bool, Option<String>);
+type Step<'py> = (String, String, Bound<'py, PyAny>, Option<Seconds>, bool, Option<String>);
 
 #[pymethods]
 impl Store {
     fn is_inherited(&self) -> bool {
         self.0.is_inherited()
+    }
+
+    fn is_in_memory(&self) -> PyResult<bool> {
+        Ok(self.0.get().or_raise()?.0.backend() == store::Backend::Memory)
     }
 
     fn info(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
@@ -70,7 +76,7 @@ impl Store {
         &self,
         key: &str,
         value: &Bound<'_, PyAny>,
-        ttl: Option<f64>,
+        ttl: Option<Seconds>,
         if_absent: bool,
         if_version: Option<&str>,
         returns_entry: bool,
@@ -107,6 +113,62 @@ impl Store {
         Call::new(&self.0, transact, |py, (result, shapes)| written(py, result, shapes))
     }
 
+    fn get_many(&self, keys: Vec<String>) -> PyResult<Call> {
+        Call::new(
+            &self.0,
+            |store| async move { store.read_many(&keys).await },
+            |py, reads| {
+                let values = PyDict::new(py);
+                for read in reads.or_raise()? {
+                    if let Some(entry) = &read.found {
+                        values.set_item(
+                            entry.key.as_str(),
+                            to_python(py, &entry.value, read.shapes.get(&entry.key))?,
+                        )?;
+                    }
+                }
+                values.into_py_any(py)
+            },
+        )
+    }
+
+    fn set_many(
+        &self,
+        items: Vec<(String, Bound<'_, PyAny>)>,
+        ttl: Option<Seconds>,
+    ) -> PyResult<Call> {
+        let items = (1_usize..).zip(items).map(|(index, (key, value))| {
+            Ok((key, Some(from_python(&value).map_err(|error| error.with_detail("index", index))?)))
+        });
+        let (items, ttl) =
+            (unwritten(items.collect())?, unwritten(put_options(ttl, false, None))?.ttl);
+        Call::new(&self.0, |store| async move { store.write_many(items, ttl).await }, plain)
+    }
+
+    fn delete_many(&self, keys: Vec<String>) -> PyResult<Call> {
+        Call::new(&self.0, |store| async move { store.delete_many(&keys).await }, plain)
+    }
+
+    fn update(
+        &self,
+        key: String,
+        default: Option<Bound<'_, PyAny>>,
+        times: UpdateTimes,
+    ) -> PyResult<Call> {
+        let default = unwritten(default.as_ref().map(from_python).transpose())?;
+        let (options, owner) = (update_options(times)?, self.0.clone());
+        let start = |store: StoreHandle| async move {
+            let update = owner.adopt(Arc::new(store.start_update(&key, options).await?))?;
+            Ok(Update { update, key: Key::new(&key)?, default })
+        };
+        Call::new(&self.0, start, plain)
+    }
+
+    fn increment(&self, key: String, by: i64, times: UpdateTimes) -> PyResult<Call> {
+        let options = update_options(times)?;
+        Call::new(&self.0, |store| async move { store.increment(&key, by, options).await }, plain)
+    }
+
     /// Resolves a write, given the outcome, `details["operation"]` and the shapes of its exception.
     fn resolve(
         &self,
@@ -136,18 +198,18 @@ impl Store {
     fn lock(
         &self,
         key: String,
-        ttl: Option<f64>,
-        wait: Option<f64>,
-        clock_bound: Option<f64>,
+        ttl: Option<Seconds>,
+        wait: Option<Seconds>,
+        clock_bound: Option<Seconds>,
     ) -> PyResult<Call> {
         let mut options = LockOptions::default();
-        if let Some(seconds) = ttl {
+        if let Some(Seconds(seconds)) = ttl {
             options = options.ttl(unwritten(duration("ttl", seconds))?);
         }
-        if let Some(seconds) = wait {
+        if let Some(Seconds(seconds)) = wait {
             options = options.wait(unwritten(duration("wait", seconds))?);
         }
-        if let Some(seconds) = clock_bound {
+        if let Some(Seconds(seconds)) = clock_bound {
             options = options.clock_bound(unwritten(duration("clock_bound", seconds))?);
         }
         let owner = self.0.clone();
@@ -158,13 +220,77 @@ impl Store {
     }
 }
 
+/// Update that has its turn, until it is closed.
+#[pyclass(frozen, module = "plimsoll._native")]
+pub struct Update {
+    update: Owned<Arc<store::Update>>,
+    key: Key,
+    /// Each attempt gets a new copy, which its function may change.
+    default: Option<(Value, Shape)>,
+}
+
+#[pymethods]
+impl Update {
+    fn read(&self) -> PyResult<Call> {
+        let default = self.default.clone();
+        Call::new(
+            &self.update,
+            |update| async move { update.read().await },
+            |py, read| {
+                let read = read.or_raise()?;
+                match (&read.found, default) {
+                    (Some(entry), _) => to_python(py, &entry.value, read.shapes.get(&entry.key)),
+                    (None, Some((value, shape))) => to_python(py, &value, &shape),
+                    (None, None) => Ok(py.None()),
+                }
+            },
+        )
+    }
+
+    /// Returns the written value, or None if the update has to read again.
+    fn write(&self, value: &Bound<'_, PyAny>) -> PyResult<Call> {
+        if value.is_none() {
+            unwritten(Err::<(), _>(Error::invalid(
+                "the function of the update has returned None; return the new value",
+            )))?;
+        }
+        let ((value, shape), key) = (unwritten(from_python(value))?, self.key.clone());
+        let write =
+            |update: Arc<store::Update>| async move { (update.write(value, &shape).await, shape) };
+        Call::new(&self.update, write, move |py, (result, shape)| match result {
+            Ok(entry) => entry.map_or(Ok(py.None()), |entry| to_python(py, &entry.value, &shape)),
+            Err(error) => {
+                let mut shapes = Shapes::default();
+                shapes.insert(&key, shape);
+                written(py, Err(error), shapes)
+            }
+        })
+    }
+
+    fn close(&self) {
+        _ = self.update.get().map(|(update, _)| update.end());
+    }
+}
+
+/// `ttl`, `initial_ttl` and `timeout`.
+type UpdateTimes = [Option<Seconds>; 3];
+
+fn update_options(times: UpdateTimes) -> PyResult<UpdateOptions> {
+    let [ttl, initial_ttl, timeout] = times.map(|it| it.map(|it| it.0));
+    unwritten(UpdateOptions::from_seconds(ttl, initial_ttl, timeout))
+}
+
 /// Raises the error of a wrong argument, for which a write never starts.
 fn unwritten<T>(result: Result<T>) -> PyResult<T> {
     result.map_err(|error| error.or_outcome(Outcome::None)).or_raise()
 }
 
-fn put_options(ttl: Option<f64>, if_absent: bool, if_version: Option<&str>) -> Result<PutOptions> {
-    let ttl = Ttl::from_seconds(ttl.unwrap_or(0.0))?;
+fn put_options(
+    ttl: Option<Seconds>,
+    if_absent: bool,
+    if_version: Option<&str>,
+) -> Result<PutOptions> {
+    let ttl = Ttl::from_seconds(ttl.map_or(0.0, |it| it.0))?;
     Ok(PutOptions { ttl, condition: condition(if_absent, if_version)? })
 }
 

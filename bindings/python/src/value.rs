@@ -235,3 +235,17 @@ fn table_to_python(py: Python<'_>, table: &Table, shape: &Shape) -> PyResult<Py<
     }
     dict.into_py_any(py)
 }
+
+/// Duration that Python gives as a number of seconds or as a `timedelta`.
+#[derive(Clone, Copy)]
+pub struct Seconds(pub f64);
+
+impl FromPyObject<'_, '_> for Seconds {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        let of_timedelta =
+            |error| object.call_method0("total_seconds").map_err(|_| error)?.extract();
+        object.extract().or_else(of_timedelta).map(Self)
+    }
+}

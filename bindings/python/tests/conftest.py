@@ -16,8 +16,7 @@ import plimsoll
 
 TESTS = Path(__file__).parent
 EXAMPLES = re.findall(r"```python\n(.*?)```", (TESTS.parent / "README.md").read_text(), re.DOTALL)
-# The README's counter, without the line that calls it.
-INCREMENT = next(example for example in EXAMPLES if "def increment" in example).partition("\nassert ")[0]
+INCREMENT = "import plimsoll\nincrement = plimsoll.Store.increment\n"
 # Only keeps a test that hangs from blocking the run.
 PATIENCE = 120
 

@@ -17,6 +17,8 @@ OPTIONS: dict[str, Any] = {
     "wait": float,
     "timeout": float,
     "limit": int,
+    "by": int,
+    "initial_ttl": float,
     "if_absent": bool,
 }
 OPERATIONS = {"put": plimsoll.Put, "delete": plimsoll.Delete, "check": plimsoll.Check}
@@ -66,8 +68,20 @@ class Driver:
 
     def answer(self, op: str, **members: Any) -> Any:
         match op:
+            case "open" if "value" in members:
+                self.engine = self.run(self.api.open(members["value"]))
             case "open":
-                self.engine = self.run(self.api.open(**members))
+                name = "open_folder" if "folder" in members else "connect" if "addresses" in members else "open"
+                self.engine = self.run(getattr(self.api, name)(**members))
+            case "status" | "backup":
+                return dict.fromkeys(["status", "left_out"], self.run(getattr(self.engine, op)(**members)))
+            case "update":
+                return self.update(**members)
+            case "items":
+                items = self.store.items(**members)
+                return {"items": list(items if self.api is plimsoll else iter(lambda: self.run(anext(items, None)), None))}
+            case "get_many" | "set_many" | "delete_many":
+                return dict.fromkeys(["value", "count"], self.run(getattr(self.store, op)(members.pop("value"), **members)))
             case "store":
                 self.store = self.run(self.engine.store(**members))
             case "close":
@@ -95,9 +109,23 @@ class Driver:
             case _:
                 return self.store_answer(op, self.run(getattr(self.store, op)(**members)))
 
+    def update(self, key: str, append: str, rival: str = "", **options: Any) -> Any:
+        calls = []
+
+        async def after(write: Any, value: str) -> str:
+            await write
+            return value
+
+        def change(old: str) -> Any:
+            calls.append(old)
+            write = rival and len(calls) == 1 and self.store.set(key, json.loads(rival))
+            return after(write, old + append) if write else old + append
+
+        return {"value": self.run(self.store.update(key, change, default="", **options)), "calls": len(calls)}
+
     def store_answer(self, op: str, result: Any) -> Any:
         match op:
-            case "get":
+            case "get" | "increment":
                 return {"value": result}
             case "entry":
                 return {"entry": result, "position": result and result.position}

@@ -2,8 +2,8 @@
 
 import os
 import shlex
+import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 from conftest import EXAMPLES, TESTS, python, run
@@ -32,8 +32,9 @@ def test_fuzzer_finds_no_wrong_answer() -> None:
     run(os.environ["PLIMSOLL"], "fuzz", "exec:" + shlex.join([sys.executable, str(TESTS / "fuzz_driver.py")]), "--for", "4s")
 
 
-def test_command_line_reads_what_python_wrote_with_a_configuration() -> None:
-    Path("plimsoll.yaml").write_text((TESTS / "../../../src/stores/config/builtin.yaml").read_text())
-    python(EXAMPLES[0].replace("open()", 'open("plimsoll.yaml")'))
-    output = run(os.environ["PLIMSOLL"], "get", "app:deployments", "report", "--config", "plimsoll.yaml")
-    assert "".join(output.split()) == '{"owner":null,"rows":[]}'
+def test_command_line_reads_and_restores_what_python_wrote_in_a_folder() -> None:
+    python(EXAMPLES[0], "db.backup('saved')")
+    subprocess.run([os.environ["PLIMSOLL"], "restore", "saved", "--folder", "copy"], check=True)
+    for folder in ("data", "copy"):
+        output = run("env", "PLIMSOLL_CONFIG=other.yaml", os.environ["PLIMSOLL"], "get", "jobs", "job:1", "--folder", folder)
+        assert "".join(output.split()) == '{"owner":null,"rows":[]}'

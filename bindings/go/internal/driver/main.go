@@ -33,6 +33,8 @@ func (r request) options() (options []plimsoll.Option) {
 		switch name {
 		case "ttl":
 			options = append(options, plimsoll.TTL(r.duration(name)))
+		case "initial_ttl":
+			options = append(options, plimsoll.InitialTTL(r.duration(name)))
 		case "wait":
 			options = append(options, plimsoll.Wait(r.duration(name)))
 		case "if_absent":
@@ -110,8 +112,21 @@ func keep[T any](place **T) func(*T, error) (answer, error) {
 func (d *driver) answer(ctx context.Context, r request) (answer, error) {
 	switch r["op"] {
 	case "hello":
-		return nil, nil
+		return answer{"lacks": []string{"loops"}}, nil
+	case "status":
+		status, err := d.engine.Status(ctx)
+		return answer{"status": status}, err
+	case "backup":
+		leftOut, err := d.engine.Backup(ctx, r["file"])
+		return answer{"left_out": leftOut}, err
 	case "open":
+		if folder, ok := r["folder"]; ok {
+			return keep(&d.engine)(plimsoll.OpenFolder(ctx, folder))
+		} else if r["addresses"] != "" {
+			return keep(&d.engine)(plimsoll.Connect(ctx, r["addresses"], r["secret_file"]))
+		} else if r["value"] != "" {
+			return keep(&d.engine)(plimsoll.OpenConfig(ctx, r.value()))
+		}
 		return keep(&d.engine)(plimsoll.Open(ctx, r["config"]))
 	case "store":
 		return keep(&d.store)(d.engine.Store(ctx, r["id"]))
@@ -176,6 +191,15 @@ func (d *driver) access(ctx context.Context, r request) (answer, error) {
 			return nil, err
 		}
 		return answer{"entry": describe(&entry), "position": orNull(entry.Position)}, nil
+	case "update":
+		calls := 0
+		value, err := plimsoll.Update(ctx, d.store, key, func(old string, _ bool) (_ string, err error) {
+			if calls++; calls == 1 && r["rival"] != "" {
+				err = d.store.Set(ctx, key, json.RawMessage(r["rival"]))
+			}
+			return old + r["append"], err
+		}, r.options()...)
+		return answer{"value": value, "calls": calls}, err
 	case "has":
 		ok, err := d.store.Has(ctx, key)
 		return answer{"ok": ok}, err

@@ -1,13 +1,13 @@
 """Plimsoll, a key-value engine that runs inside this process: in memory, in SQL, with Raft or as a CRDT.
 
-`plimsoll.open` is the start of the blocking API, and `plimsoll.aio.open` that of the API for asyncio.
+`open_folder`, `connect` and `open` are the start of the blocking API. `plimsoll.aio` has the same for asyncio.
 """
 
 import os
 from types import ModuleType
 from typing import TYPE_CHECKING
 
-from ._blocking import Engine, Lock, Store, Watch, open
+from ._blocking import Engine, Lock, Store, Watch, connect, open, open_folder
 from ._errors import (
     AlreadyExists,
     Canceled,
@@ -25,7 +25,7 @@ from ._errors import (
 __all__ = [
     "AlreadyExists", "Canceled", "Change", "Check", "Conflict", "Delete", "Engine", "Entry", "Error", "Event", "Info", "Internal",
     "Invalid", "Lock", "NotFound", "Page", "PermissionDenied", "Put", "RateLimited", "Store", "Timeout", "Unavailable", "Watch",
-    "open",
+    "connect", "open", "open_folder",
 ]  # fmt: skip
 
 # Tracebacks and pickles then name `plimsoll.Conflict`, which stays, instead of a private module.

@@ -3,38 +3,60 @@
 from __future__ import annotations
 
 import builtins
-import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import closing
 from typing import Any
 
 import plimsoll
 
+from ._arguments import Pairs, Path, Seconds, cluster_source, config_source, key_list, pair_list, source
 from ._errors import Error
 from ._process import BaseLock, BaseWatch, ProcessEngine, ProcessStore
 
 
-def open(config: str | os.PathLike[str] | None = None) -> Engine:
-    """Opens the engine of a configuration file or folder.
+def open(config: Path | Mapping[str, Any] | None = None) -> Engine:
+    """Opens the engine of a configuration: a file, a folder of such files, or a `dict` with the same fields.
 
     Without one, the stores are app:cache (memory), app:records (SQLite), app:deployments (Raft) and
     app:sessions (CRDT), with their data in `.plimsoll/`.
     """
-    return Engine(ProcessEngine(config))
+    return Engine(ProcessEngine(config_source(config)).opened())
+
+
+def open_folder(folder: Path) -> Engine:
+    """Opens a data folder without a configuration. Each name, such as "jobs", is a Raft store."""
+    return Engine(ProcessEngine(source("folder", path=folder)).opened())
+
+
+def connect(addresses: str | Iterable[str], *, secret_file: Path) -> Engine:
+    """Opens a client of the cluster at addresses such as "a:7947,b:7947". Each name is a Raft store."""
+    return Engine(ProcessEngine(cluster_source(addresses, secret_file)).opened())
 
 
 class Engine:
-    """The stores of a configuration. Threads may share an engine and its stores, and forked children may use them."""
+    """The stores of a configuration. Threads may share an engine and its stores, and processes may inherit or unpickle them."""
 
     def __init__(self, engine: ProcessEngine) -> None:
         self._engine = engine
 
     def store(self, id: str) -> Store:
-        """Returns a store, such as "app:cache". It keeps the engine open."""
-        return Store(ProcessStore(self._engine, id))
+        """Returns a store, such as "jobs" in a folder or "app:cache" in a configuration. It keeps the engine open."""
+        return Store(ProcessStore(self._engine, id).opened())
+
+    def status(self) -> dict[str, Any]:
+        """Returns the status of the node, with the keys that `plimsoll status --json` prints."""
+        import json
+
+        return dict(json.loads(self._engine.current().status().wait()))
+
+    def backup(self, file: Path) -> list[str]:
+        """Writes the Raft stores and the durable CRDT stores to a file for `plimsoll restore`. Returns the other ids."""
+        return self._engine.current().backup(file).wait()
 
     def close(self) -> None:
         """Closes all stores and stops the node. Locks that are still held are lost."""
-        self._engine.close().wait()
+        if call := self._engine.close():
+            call.wait()
 
     def __enter__(self) -> Engine:
         return self
@@ -44,13 +66,35 @@ class Engine:
 
 
 class Store:
-    """A key-value store. Durations are in seconds."""
+    """A key-value store. A duration is a number of seconds or a `timedelta`."""
 
     def __init__(self, store: ProcessStore) -> None:
         self._store = store
 
     def __repr__(self) -> str:
         return f"<plimsoll.Store {self._store.id!r}>"
+
+    def __contains__(self, key: str) -> bool:
+        return self.has(key)
+
+    def __getitem__(self, key: str) -> Any:
+        if (value := self.get(key)) is None:
+            raise KeyError(key)
+        return value
+
+    def __setitem__(self, key: str, value: Any) -> None:
+        self.set(key, value)
+
+    def __delitem__(self, key: str) -> None:
+        if not self.delete(key):
+            raise KeyError(key)
+
+    def __iter__(self) -> Iterator[str]:
+        return self.keys()
+
+    def keys(self, prefix: str = "") -> Iterator[str]:
+        """Returns the keys of `items`. With this method, `dict(store)` copies the store."""
+        return (entry.key for entry in self.items(prefix))
 
     def info(self) -> plimsoll.Info:
         """Returns the kind of the store, and what it supports."""
@@ -73,12 +117,12 @@ class Store:
         """Returns one page of the entries whose keys start with `prefix`: 100 by default, at most 1,000."""
         return self._store.current().list(prefix, after, limit).wait()
 
-    def set(self, key: str, value: Any, ttl: float | None = None) -> None:
+    def set(self, key: str, value: Any, ttl: Seconds | None = None) -> None:
         """Writes a value. Without `ttl`, the key becomes permanent."""
         self._store.current().put(key, value, ttl, False, None, False).wait()
 
     def put(
-        self, key: str, value: Any, ttl: float | None = None, *, if_absent: bool = False, if_version: str | None = None
+        self, key: str, value: Any, ttl: Seconds | None = None, *, if_absent: bool = False, if_version: str | None = None
     ) -> plimsoll.Entry:
         """Writes a value and returns the new entry. A failed condition raises AlreadyExists, Conflict or NotFound.
 
@@ -98,6 +142,58 @@ class Store:
         """Applies all operations or none, and returns their results. `details["index"]` of an error counts from 1."""
         return self._store.current().transact(plimsoll._import_types().steps(operations)).wait()
 
+    def update(
+        self,
+        key: str,
+        change: Callable[[Any], Any],
+        default: Any = None,
+        *,
+        ttl: Seconds | None = None,
+        initial_ttl: Seconds | None = None,
+        timeout: Seconds | None = None,
+    ) -> Any:
+        """Replaces the value by `change(value)`, exactly once, and returns the new value.
+
+        `change` gets `default` for an absent key. It may run several times. If it raises, nothing is written.
+        The entry keeps its deadline, unless there is a `ttl`; `initial_ttl` sets that of a new entry. `timeout`
+        (default: 30) limits the wait for other updates, and the retries.
+        """
+        with closing(self._store.current().update(key, default, [ttl, initial_ttl, timeout]).wait()) as update:
+            while True:
+                if (written := update.write(change(update.read().wait())).wait()) is not None:
+                    return written
+
+    def increment(
+        self,
+        key: str,
+        by: int = 1,
+        *,
+        ttl: Seconds | None = None,
+        initial_ttl: Seconds | None = None,
+        timeout: Seconds | None = None,
+    ) -> int:
+        """Adds to an integer like `update`, and returns the sum. An absent key counts as 0."""
+        return self._store.current().increment(key, by, [ttl, initial_ttl, timeout]).wait()
+
+    def items(self, prefix: str = "") -> Iterator[plimsoll.Entry]:
+        """Returns all entries whose keys start with `prefix`, in order. It reads a page at a time."""
+        page = None
+        while page is None or page.has_more:
+            page = self.list(prefix, after=page.cursor if page else None, limit=1000)
+            yield from page.items
+
+    def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
+        """Returns the values of those keys that are present. They form no snapshot."""
+        return self._store.current().get_many(key_list(keys)).wait()
+
+    def set_many(self, items: Pairs, ttl: Seconds | None = None) -> None:
+        """Writes any number of values. Only a batch of up to 128 keys and 1 MiB is atomic, given transactions."""
+        self._store.current().set_many(pair_list(items), ttl).wait()
+
+    def delete_many(self, keys: Iterable[str]) -> int:
+        """Deletes any number of keys in such batches, and returns how many were present."""
+        return self._store.current().delete_many(key_list(keys)).wait()
+
     def resolve(self, error: Error) -> Any:
         """Finishes a write to a Raft store whose outcome is unknown, at most once, and returns its result."""
         return self._store.current().resolve(error.outcome == "unknown", error.details.get("operation"), error._shapes).wait()
@@ -106,7 +202,9 @@ class Store:
         """Returns the changes of the keys with a prefix, from now on or after a position."""
         return Watch(self._store.current().watch(prefix, after).wait(), self._store.engine)
 
-    def lock(self, key: str, *, ttl: float | None = None, wait: float | None = None, clock_bound: float | None = None) -> Lock:
+    def lock(
+        self, key: str, *, ttl: Seconds | None = None, wait: Seconds | None = None, clock_bound: Seconds | None = None
+    ) -> Lock:
         """Waits until the key is free, and holds it as a lock that renews itself.
 
         The lock counts as held for `ttl` (default: 30) after each renewal. After `wait` (default: no limit), the call
@@ -118,7 +216,7 @@ class Store:
 class Watch(BaseWatch):
     """An iterator over changes, which returns each of them once and in order."""
 
-    def next(self, timeout: float | None = None) -> plimsoll.Change | None:
+    def next(self, timeout: Seconds | None = None) -> plimsoll.Change | None:
         """Returns the next change, or None if the watch is closed. Every error but Timeout closes it."""
         while not (taken := self._native.take()):
             self._native.ready(timeout).wait()
@@ -142,7 +240,7 @@ class Watch(BaseWatch):
 class Lock(BaseLock):
     """A held lock, for one `with` block, whose end releases it. So does the garbage collector, with a warning."""
 
-    def lost(self, timeout: float | None = None) -> Error | None:
+    def lost(self, timeout: Seconds | None = None) -> Error | None:
         """Waits until the lock has ended and returns the reason, or None if it is still held after the timeout."""
         return self._native.lost(timeout).wait()
 

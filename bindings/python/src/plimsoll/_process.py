@@ -1,7 +1,8 @@
 """What the blocking API and the asyncio API share: the life of engines, locks and watches in this process.
 
 An engine closes when the program asks for it, when nothing refers to it any more, or when the interpreter exits.
-A forked child never touches the engine of its parent. It opens one of its own at the first call.
+A forked child never touches the engine of its parent. It opens one of its own at the first call, and so
+does a process that has unpickled a store.
 """
 
 import atexit
@@ -14,12 +15,14 @@ from contextlib import suppress
 import plimsoll
 
 from . import _native
+from ._arguments import Source
 from ._errors import Invalid, Unavailable
-
-WAKER_THREAD = "plimsoll-asyncio"
+from ._threads import flush_log, own_threads, start_log
 
 _engines: "weakref.WeakValueDictionary[int, ProcessEngine]" = weakref.WeakValueDictionary()
 _locks: "weakref.WeakValueDictionary[int, BaseLock]" = weakref.WeakValueDictionary()
+# These stay open, so that the worker of a pool opens its engine once, and not for each task.
+_unpickled: "dict[Source, ProcessEngine]" = {}
 # Engines that close in the background, each with its process.
 _closing: "list[tuple[int, _native.Call[object]]]" = []
 
@@ -27,22 +30,33 @@ _closing: "list[tuple[int, _native.Call[object]]]" = []
 class ProcessEngine:
     """The engine of one configuration in whichever process uses it."""
 
-    def __init__(self, path: str | os.PathLike[str] | None) -> None:
-        self._config = _native.Config(path)
+    def __init__(self, source: Source) -> None:
+        self._source = source
+        self._config: _native.Config | None = None
+        self._native: _native.Engine | None = None
+        self._pid = 0
         self._is_closed = False
         # By process, because a fork can copy a mutex while another thread holds it.
         self._mutexes: dict[int, threading.RLock] = {}
-        self._open()
         _engines[id(self)] = self
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return _unpickle_engine, (self._source,)
+
+    def opened(self) -> "ProcessEngine":
+        self.current()
+        return self
+
     def _open(self) -> None:
+        self._config = self._config or _native.Config(*self._source)
+        start_log()
         # An engine that is still closing may hold the folders and ports that this one needs.
         _wait_for_closing()
-        self._native = self._config.open().wait()
+        self._native = self._config.open().block()
         self._pid = os.getpid()
         weakref.finalize(self, _close_in_background, self._native).atexit = False
 
-    def current(self) -> _native.Engine:
+    def current(self) -> "_native.Engine":
         """Returns the engine of this process. This blocks if it has to open one."""
         with self._mutexes.setdefault(os.getpid(), threading.RLock()):
             if self._pid != os.getpid():
@@ -52,11 +66,19 @@ class ProcessEngine:
                 if self._is_closed:
                     self.close()
                     raise Unavailable("the engine is closed", details={"outcome": "none"})
+            assert self._native
             return self._native
 
-    def close(self) -> "_native.Call[object]":
+    def close(self) -> "_native.Call[object] | None":
         self._is_closed = True
-        return self._native.close()
+        return self._native.close() if self._native else None
+
+
+def _unpickle_engine(source: Source) -> ProcessEngine:
+    """Opens nothing yet: a pool hangs if a worker can't unpickle its task."""
+    if source not in _unpickled or _unpickled[source]._is_closed:
+        _unpickled[source] = ProcessEngine(source)
+    return _unpickled[source]
 
 
 class ProcessStore:
@@ -65,11 +87,21 @@ class ProcessStore:
     def __init__(self, engine: ProcessEngine, id: str) -> None:
         self.engine = engine
         self.id = id
-        self.native = engine.current().store(id).wait()
+        self.native: _native.Store | None = None
+        self._is_in_memory = False
+
+    def __reduce__(self) -> tuple[object, ...]:
+        if self._is_in_memory:
+            raise TypeError(f"{self.id} is a memory store, which another process can't reach; use a Raft store")
+        return ProcessStore, (self.engine, self.id)
+
+    def opened(self) -> "ProcessStore":
+        self._is_in_memory = self.current().is_in_memory()
+        return self
 
     def current(self) -> _native.Store:
-        """Returns the store of this process. This blocks if `native` is that of another one."""
-        if self.native.is_inherited():
+        """Returns the store of this process. This blocks if `native` is missing, or that of another one."""
+        if self.native is None or self.native.is_inherited():
             self.native = self.engine.current().store(self.id).wait()
         return self.native
 
@@ -116,7 +148,7 @@ class BaseLock:
     def _enter(self) -> None:
         """Raises unless the lock protects the `with` block that starts."""
         # The reason of a lock that has ended needs no wait.
-        if not self.is_held() and (reason := self._native.lost(0).wait()):
+        if not self.is_held() and (reason := self._native.lost(0).block()):
             reason.args = (f"{reason}; call store.lock() for each `with` block",)
             raise reason
         # Two blocks would not exclude each other, and the first to end would release the lock.
@@ -148,18 +180,19 @@ def _wait_for_closing() -> None:
         while True:
             pid, call = _closing.pop()
             if pid == os.getpid():
-                call.wait()
+                call.block()
 
 
 @atexit.register
 def _close_all() -> None:
     _native.begin_exit()
     # A daemon thread may still do the work that a lock protects. Then the lock has to expire.
-    if not any(thread.daemon and thread.name != WAKER_THREAD for thread in threading.enumerate()):
+    if not any(thread.daemon and thread.ident not in own_threads for thread in threading.enumerate()):
         for lock_reference in _locks.valuerefs():
             if lock := lock_reference():
                 _release_in_background(lock._native)
     for reference in _engines.valuerefs():
-        if engine := reference():
-            _closing.append((os.getpid(), engine.close()))
+        if (engine := reference()) and (call := engine.close()):
+            _closing.append((os.getpid(), call))
     _wait_for_closing()
+    flush_log()

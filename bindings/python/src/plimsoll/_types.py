@@ -7,6 +7,8 @@ from collections.abc import Iterable
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, Literal
 
+from ._arguments import Seconds
+
 
 @dataclass(frozen=True, slots=True)
 class Entry:
@@ -74,7 +76,7 @@ class Put:
     key: str
     value: Any
     _: KW_ONLY
-    ttl: float | None = None
+    ttl: Seconds | None = None
     if_absent: bool = False
     if_version: str | None = None
 
@@ -98,7 +100,7 @@ class Check:
     if_version: str | None = None
 
 
-Step = tuple[str, str, Any, float | None, bool, str | None]
+Step = tuple[str, str, Any, Seconds | None, bool, str | None]
 
 
 def steps(operations: Iterable[Put | Delete | Check]) -> list[Step]:

@@ -7,19 +7,22 @@ from __future__ import annotations
 
 import asyncio
 import builtins
+import inspect
 import itertools
+import json
 import os
-import threading
-from collections.abc import Coroutine, Generator, Iterable
-from contextlib import AbstractAsyncContextManager, suppress
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager, closing, suppress
 from typing import Any, TypeVar
 
 from . import _native
+from ._arguments import Pairs, Path, Seconds, Source, cluster_source, config_source, key_list, pair_list, source
 from ._errors import Error
-from ._process import WAKER_THREAD, BaseLock, BaseWatch, ProcessEngine, ProcessStore
+from ._process import BaseLock, BaseWatch, ProcessEngine, ProcessStore
+from ._threads import start_thread
 from ._types import Change, Check, Delete, Entry, Info, Page, Put, steps
 
-__all__ = ["Engine", "Lock", "Store", "Watch", "open"]
+__all__ = ["Engine", "Lock", "Store", "Watch", "connect", "open", "open_folder"]
 
 _T = TypeVar("_T")
 _Resource = TypeVar("_Resource", bound=AbstractAsyncContextManager[Any])
@@ -31,11 +34,7 @@ class _Waker:
     def __init__(self) -> None:
         self.inbox = _native.Inbox()
         self.waiting: dict[int, asyncio.Future[None]] = {}
-        threading.Thread(target=self._run, name=WAKER_THREAD, daemon=True).start()
-
-    def _run(self) -> None:
-        while True:
-            self._dispatch(self.inbox.take())
+        start_thread(lambda: self._dispatch(self.inbox.take()))
 
     def _dispatch(self, tickets: list[int]) -> None:
         by_loop: dict[asyncio.AbstractEventLoop, list[asyncio.Future[None]]] = {}
@@ -99,9 +98,23 @@ class _Opening(Coroutine[Any, Any, _Resource]):
         await self._resource.__aexit__(*exception)
 
 
-def open(config: str | os.PathLike[str] | None = None) -> _Opening[Engine]:
+def open(config: Path | Mapping[str, Any] | None = None) -> _Opening[Engine]:
     """Like `plimsoll.open`. Use it with `await` or `async with`."""
-    return _Opening(asyncio.to_thread(lambda: Engine(ProcessEngine(config))))
+    return _open(config_source(config))
+
+
+def open_folder(folder: Path) -> _Opening[Engine]:
+    """Like `plimsoll.open_folder`."""
+    return _open(source("folder", path=folder))
+
+
+def connect(addresses: str | Iterable[str], *, secret_file: Path) -> _Opening[Engine]:
+    """Like `plimsoll.connect`."""
+    return _open(cluster_source(addresses, secret_file))
+
+
+def _open(source: Source) -> _Opening[Engine]:
+    return _Opening(asyncio.to_thread(lambda: Engine(ProcessEngine(source).opened())))
 
 
 class Engine:
@@ -111,10 +124,17 @@ class Engine:
         self._engine = engine
 
     async def store(self, id: str) -> Store:
-        return Store(await asyncio.to_thread(ProcessStore, self._engine, id))
+        return Store(await asyncio.to_thread(ProcessStore(self._engine, id).opened))
+
+    async def status(self) -> dict[str, Any]:
+        return dict(json.loads(await _finish((await asyncio.to_thread(self._engine.current)).status())))
+
+    async def backup(self, file: Path) -> list[str]:
+        return await _finish((await asyncio.to_thread(self._engine.current)).backup(file))
 
     async def close(self) -> None:
-        await _finish(self._engine.close())
+        if call := self._engine.close():
+            await _finish(call)
 
     async def __aenter__(self) -> Engine:
         return self
@@ -133,7 +153,8 @@ class Store:
         return f"<plimsoll.aio.Store {self._store.id!r}>"
 
     async def _current(self) -> _native.Store:
-        return await asyncio.to_thread(self._store.current) if self._store.native.is_inherited() else self._store.native
+        native = self._store.native
+        return native if native and not native.is_inherited() else await asyncio.to_thread(self._store.current)
 
     async def info(self) -> Info:
         return (await self._current()).info()
@@ -151,11 +172,11 @@ class Store:
     async def list(self, prefix: str = "", *, after: str | None = None, limit: int | None = None) -> Page:
         return await _finish((await self._current()).list(prefix, after, limit))
 
-    async def set(self, key: str, value: Any, ttl: float | None = None) -> None:
+    async def set(self, key: str, value: Any, ttl: Seconds | None = None) -> None:
         await _finish((await self._current()).put(key, value, ttl, False, None, False))
 
     async def put(
-        self, key: str, value: Any, ttl: float | None = None, *, if_absent: bool = False, if_version: str | None = None
+        self, key: str, value: Any, ttl: Seconds | None = None, *, if_absent: bool = False, if_version: str | None = None
     ) -> Entry:
         return await _finish((await self._current()).put(key, value, ttl, if_absent, if_version, True))
 
@@ -164,6 +185,50 @@ class Store:
 
     async def transact(self, operations: Iterable[Put | Delete | Check]) -> builtins.list[Any]:
         return await _finish((await self._current()).transact(steps(operations)))
+
+    async def update(
+        self,
+        key: str,
+        change: Callable[[Any], Any],
+        default: Any = None,
+        *,
+        ttl: Seconds | None = None,
+        initial_ttl: Seconds | None = None,
+        timeout: Seconds | None = None,
+    ) -> Any:
+        """Like `plimsoll.Store.update`. `change` may be a coroutine function."""
+        with closing(await _finish((await self._current()).update(key, default, [ttl, initial_ttl, timeout]))) as update:
+            while True:
+                value = change(await _finish(update.read()))
+                if (written := await _finish(update.write(await value if inspect.isawaitable(value) else value))) is not None:
+                    return written
+
+    async def increment(
+        self,
+        key: str,
+        by: int = 1,
+        *,
+        ttl: Seconds | None = None,
+        initial_ttl: Seconds | None = None,
+        timeout: Seconds | None = None,
+    ) -> int:
+        return await _finish((await self._current()).increment(key, by, [ttl, initial_ttl, timeout]))
+
+    async def items(self, prefix: str = "") -> AsyncIterator[Entry]:
+        page = None
+        while page is None or page.has_more:
+            page = await self.list(prefix, after=page.cursor if page else None, limit=1000)
+            for entry in page.items:
+                yield entry
+
+    async def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
+        return await _finish((await self._current()).get_many(key_list(keys)))
+
+    async def set_many(self, items: Pairs, ttl: Seconds | None = None) -> None:
+        await _finish((await self._current()).set_many(pair_list(items), ttl))
+
+    async def delete_many(self, keys: Iterable[str]) -> int:
+        return await _finish((await self._current()).delete_many(key_list(keys)))
 
     async def resolve(self, error: Error) -> Any:
         store = await self._current()
@@ -178,7 +243,7 @@ class Store:
         return _Opening(watch())
 
     def lock(
-        self, key: str, *, ttl: float | None = None, wait: float | None = None, clock_bound: float | None = None
+        self, key: str, *, ttl: Seconds | None = None, wait: Seconds | None = None, clock_bound: Seconds | None = None
     ) -> _Opening[Lock]:
         """Like `plimsoll.Store.lock`. Use it with `await` or `async with`."""
 
@@ -191,7 +256,7 @@ class Store:
 class Watch(BaseWatch):
     """Like `plimsoll.Watch`, for `async for`."""
 
-    async def next(self, timeout: float | None = None) -> Change | None:
+    async def next(self, timeout: Seconds | None = None) -> Change | None:
         while not (taken := self._native.take()):
             await _finish(self._native.ready(timeout))
         return self._deliver(taken[0])
@@ -214,7 +279,7 @@ class Watch(BaseWatch):
 class Lock(BaseLock):
     """Like `plimsoll.Lock`, for `async with`."""
 
-    async def lost(self, timeout: float | None = None) -> Error | None:
+    async def lost(self, timeout: Seconds | None = None) -> Error | None:
         return await _finish(self._native.lost(timeout))
 
     async def release(self) -> None:

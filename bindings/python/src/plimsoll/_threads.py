@@ -1,0 +1,62 @@
+"""The package's own threads. One of them passes the engine's warnings to `logging`."""
+
+import _thread
+import os
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from . import _native
+
+# Idents of the threads of `start_thread`.
+own_threads: set[int] = set()
+# By process, because a fork copies no thread. Each log has the lock of whoever writes its lines.
+_logs: "dict[int, tuple[_native.Log, _thread.LockType]]" = {}
+_starters: dict[int, object] = {}
+
+
+def _unpatched(name: str) -> Any:
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey.get_original("_thread", name) if monkey else getattr(_thread, name)
+
+
+def start_thread(step: Callable[[], object]) -> None:
+    """Repeats a step for ever, on a thread of the system. That of gevent would block all greenlets in native code."""
+
+    def run() -> None:
+        own_threads.add(_thread.get_ident())
+        while True:
+            step()
+
+    _unpatched("start_new_thread")(run, ())
+
+
+def start_log() -> None:
+    if _starters.setdefault(os.getpid(), caller := object()) is not caller:
+        return
+    log, _ = _logs[os.getpid()] = _native.Log(), _unpatched("allocate_lock")()
+
+    def step() -> None:
+        log.wait()
+        flush_log()
+
+    start_thread(step)
+
+
+def flush_log() -> None:
+    """Logs the lines that wait. A handler that hangs delays the exit by a second."""
+    log, writing = _logs.get(os.getpid(), (None, None))
+    if log and writing and writing.acquire(timeout=1):
+        try:
+            for is_error, line in log.take():
+                # As usual for a library, a program that has not set up logging sees nothing.
+                if "logging" in sys.modules:
+                    import logging
+
+                    if (logger := logging.getLogger("plimsoll")).hasHandlers():
+                        logger.log(logging.ERROR if is_error else logging.WARNING, "%s", line)
+        finally:
+            writing.release()
+
+
+os.register_at_fork(after_in_child=own_threads.clear)
