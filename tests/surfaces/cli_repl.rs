@@ -165,9 +165,11 @@ fn block_of_the_readme_runs_when_it_is_piped() {
     let readme = include_str!("../../README.md");
     let (_, block) = readme.split_once("```lua\n").unwrap();
     let (block, _) = block.split_once("```").unwrap();
-    let ran = run(&format!("{block}\nentry.expires_at and cache:get('user:123').visits, err"));
+    let ran = run(&format!(
+        "{block}\ncache:entry('user:123').expires_at and cache:get('user:123').visits"
+    ));
     assert_eq!((ran.code, &*ran.stderr), (0, ""), "{ran:?}");
-    assert!(ran.stdout.contains("\n2\nnil\n"), "{ran:?}");
+    assert!(ran.stdout.ends_with("\n2\n"), "{ran:?}");
 }
 
 #[test]

@@ -155,8 +155,8 @@ fn tab_completes_stores_and_methods() {
     terminal.expect("app:cache\")");
     terminal.enter("");
     terminal.expect("> ");
-    terminal.press("cache:s\t");
-    terminal.ask("\"k\", {n = 7})", "\r\ntrue\r\n");
+    terminal.press("cache:set_\t");
+    terminal.ask("{k = {n = 7}})", "\r\ntrue\r\n");
     terminal.press("cache:\t\t");
     // The list is sorted down its columns, so only its first entry has a fixed place in the output.
     terminal.expect("delete");

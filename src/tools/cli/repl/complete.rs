@@ -301,8 +301,8 @@ mod tests {
         )
         .await;
         for (line, words) in [
-            ("cache:ge|", &["cache:get("][..]),
-            ("cache:de|('k')", &["cache:delete('k')"]),
+            ("cache:ge|", &["cache:get(", "cache:get_many("][..]),
+            ("cache:ha|('k')", &["cache:has('k')"]),
             ("x = cache:re|", &["x = cache:release(", "x = cache:resolve("]),
             ("store.get('app:cache'):tr|", &["store.get('app:cache'):transact("]),
             ("err:ki|", &["err:kind("]),
