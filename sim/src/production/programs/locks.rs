@@ -25,7 +25,8 @@ fn ledger_key() -> (String, String) {
 impl Program {
     pub(super) async fn take_locks(self, store: StoreHandle) {
         while !self.is_closing() {
-            let (start, ttl) = (now(), SECOND + self.up_to(2_000));
+            // A renewal must outlast the time for which a node that closes waits for a paused client.
+            let (start, ttl) = (now(), 2 * SECOND + self.up_to(1_000));
             let wait = self.pick(&[Duration::ZERO, 2 * SECOND, Duration::MAX, Duration::MAX]);
             let attempt = store.lock(KEY, LockOptions::default().ttl(ttl).wait(wait));
             let attempt = each_second(attempt, |_| self.check_has_to_wait(start));

@@ -158,6 +158,7 @@ impl Run {
         self.end_all_programs().await;
         if !is_cluster {
             self.play(Program::list_and_watch).await?;
+            self.play(Program::count_during_a_stall).await?;
             self.play(Program::share_a_lock).await?;
             self.play(Program::take_things_away).await?;
         } else if rng.chance(500_000) {

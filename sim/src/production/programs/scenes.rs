@@ -14,8 +14,8 @@ use super::program::{Program, SECOND};
 use crate::production::event_log::EventKind;
 use crate::production::remote_clients::has_reason;
 use crate::promises::{
-    DEADLINE_IS_REPORTED, LATER_WRITE_WINS, LOCK_FOLLOWS_ITS_ENTRY, LOST_FOLDER_IS_NOTICED,
-    NOT_EARLY, NOT_LATE, POSITION_IS_RIGHT, PROGRAMS_ARE_SERVED,
+    DEADLINE_IS_REPORTED, EXECUTED_ONCE, LATER_WRITE_WINS, LOCK_FOLLOWS_ITS_ENTRY,
+    LOST_FOLDER_IS_NOTICED, NOT_EARLY, NOT_LATE, POSITION_IS_RIGHT, PROGRAMS_ARE_SERVED,
 };
 
 const MINUTE: Duration = Duration::from_mins(1);
@@ -69,6 +69,24 @@ impl Program {
         }
         client.close().await;
         engine.close().await;
+        Ok(())
+    }
+
+    /// The disk stalls for longer than a write may take, so an increment has to resolve it.
+    pub(super) async fn count_during_a_stall(self) -> Result<()> {
+        let (_engine, store) = self.open_and_write().await?;
+        sleep(SECOND).await;
+        self.shared.lock().disk_delays.insert(self.computer, 6 * SECOND);
+        let recover = async {
+            sleep(SECOND).await;
+            self.shared.lock().disk_delays.remove(&self.computer);
+        };
+        let count = tokio::join!(store.increment("stalled", 1, Default::default()), recover).0?;
+        if count != 1 {
+            self.fail(
+                EXECUTED_ONCE.broken(format!("one increment on a stalled disk counts to {count}")),
+            );
+        }
         Ok(())
     }
 
