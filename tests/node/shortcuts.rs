@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use plimsoll::client::Client;
-use plimsoll::storage_fs::FsDisk;
+use plimsoll::storage_fs::is_locked;
 use plimsoll::{Config, Plimsoll};
 use tokio::time;
 
@@ -38,8 +38,20 @@ async fn node_keeps_a_client_that_is_never_silent_for_long() {
     }
 }
 
-#[tokio::test]
-async fn closed_folder_is_free_and_replays_a_log_of_several_steps() {
+#[test]
+fn closed_folder_is_free_and_replays_a_log_of_several_steps() {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    // A node replays its log on another thread.
+    #[cfg(deliberate_bugs)]
+    {
+        use plimsoll::mutant;
+        let active = mutant::SHORTCUTS.iter().copied().find(|it| mutant::is_active(it));
+        runtime.on_thread_start(move || mutant::set(active));
+    }
+    runtime.enable_all().build().unwrap().block_on(write_and_close_twice());
+}
+
+async fn write_and_close_twice() {
     let folder = tempfile::tempdir().unwrap();
     for round in 0..2 {
         let engine = Plimsoll::open(Config::builtin(folder.path())).await.unwrap();
@@ -49,7 +61,7 @@ async fn closed_folder_is_free_and_replays_a_log_of_several_steps() {
             assert!(store.has(&format!("0/{number}")).await.unwrap());
         }
         engine.close().await;
-        FsDisk::open(&folder.path().join(".plimsoll/_sys/raft")).unwrap();
+        assert!(!is_locked(&folder.path().join(".plimsoll/_sys/raft")));
     }
 }
 
