@@ -60,6 +60,9 @@ async fn write_and_close_twice() {
             store.set(&format!("{round}/{number}"), "x".repeat(600_000), None).await.unwrap();
             assert!(store.has(&format!("0/{number}")).await.unwrap());
         }
+        // The goodbye to this client makes the node's stop take some time.
+        let reader = Plimsoll::open(Config::builtin(folder.path())).await.unwrap();
+        assert!(reader.store("app:deployments").await.unwrap().has("0/0").await.unwrap());
         engine.close().await;
         assert!(!is_locked(&folder.path().join(".plimsoll/_sys/raft")));
     }
