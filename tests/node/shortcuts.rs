@@ -68,11 +68,24 @@ async fn write_and_close_twice() {
     }
 }
 
+#[tokio::test]
+async fn keys_are_listed_in_order_however_they_came() {
+    let folder = tempfile::tempdir().unwrap();
+    let engine = Plimsoll::open(Config::builtin(folder.path())).await.unwrap();
+    let store = engine.store("app:cache").await.unwrap();
+    for key in ["b", "d", "a", "c"] {
+        store.set(key, 1, None).await.unwrap();
+    }
+    let page = store.list(&plimsoll::ListQuery::new()).await.unwrap();
+    assert_eq!(page.items.iter().map(|it| it.key.as_str()).collect::<String>(), "abcd");
+}
+
 #[cfg(deliberate_bugs)]
 #[test]
 fn mutants_of_shortcuts_are_caught() {
     use crate::support::mutants::{all_are_caught, caught};
     let tests = [
+        keys_are_listed_in_order_however_they_came,
         closed_folder_is_free_and_replays_a_log_of_several_steps,
         short_call_times_out_before_a_long_one,
         node_keeps_a_client_that_is_never_silent_for_long,

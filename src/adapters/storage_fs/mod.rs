@@ -18,7 +18,7 @@ mod lock;
 mod removal;
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -129,6 +129,19 @@ impl Disk for FsDisk {
     fn read(&self, name: &str) -> Result<Bytes, DiskError> {
         let path = self.path(name)?;
         system::read(&path).map(Bytes::from).map_err(|error| disk_error("reading", &path, &error))
+    }
+
+    fn read_part(&self, name: &str, offset: usize) -> Result<(usize, Bytes), DiskError> {
+        const PART_BYTES: usize = 256 << 10;
+        let path = self.path(name)?;
+        let read = File::open(&path).and_then(|file| {
+            let length = (&file).seek(SeekFrom::End(0))? as usize;
+            let mut part = Vec::with_capacity(length.saturating_sub(offset).min(PART_BYTES));
+            (&file).seek(SeekFrom::Start(offset as u64))?;
+            (&file).take(PART_BYTES as u64).read_to_end(&mut part)?;
+            Ok((length, part.into()))
+        });
+        read.map_err(|error| disk_error("reading", &path, &error))
     }
 
     fn write(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {

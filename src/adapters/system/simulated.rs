@@ -180,7 +180,11 @@ impl Write for &File {
 
 impl Seek for &File {
     fn seek(&mut self, position: SeekFrom) -> Result<u64> {
-        let SeekFrom::Start(offset) = position else { return Err(ErrorKind::Unsupported.into()) };
+        let offset = match position {
+            SeekFrom::Start(offset) => offset,
+            SeekFrom::End(0) => self.descriptor.read_all()?.len() as u64,
+            _ => return Err(ErrorKind::Unsupported.into()),
+        };
         self.offset.store(offset, Relaxed);
         Ok(offset)
     }

@@ -66,7 +66,11 @@ impl Blocks {
             return Some(std::mem::replace(&mut block.entries[position], entry));
         }
 
-        let position = block.entries.partition_point(|other| other.key_bytes() < key);
+        // Keys often come in ascending order.
+        let position = match block.entries.last() {
+            Some(last) if last.key_bytes() < key => block.entries.len(),
+            _ => block.entries.partition_point(|other| other.key_bytes() < key),
+        };
         block.tags.insert(position, tag(key));
         block.entries.insert(position, entry);
         self.len += 1;

@@ -4,8 +4,8 @@
 //! [`Disk::sync_names`]. A crash may keep or lose every other change, independently and in any
 //! order. A change is one 512-byte sector of a write, or one change of a name.
 //!
-//! There are no subfolders, and files are always read as a whole. Files have a limited size and are
-//! read only once, when the folder is opened.
+//! There are no subfolders. Files have a limited size and are read only once, when the folder is
+//! opened.
 
 use std::fmt;
 
@@ -27,6 +27,16 @@ pub trait Disk {
     /// # Errors
     /// If the file does not exist or cannot be read.
     fn read(&self, name: &str) -> Result<Bytes, DiskError>;
+
+    /// Returns the length of a file, and as many of its bytes from `offset` on as suit the disk: at
+    /// least a sector, or all that are left.
+    ///
+    /// A start is faster with parts, because it can use the same memory for each.
+    #[doc(hidden)]
+    fn read_part(&self, name: &str, offset: usize) -> Result<(usize, Bytes), DiskError> {
+        let bytes = self.read(name)?;
+        Ok((bytes.len(), bytes.slice(offset.min(bytes.len())..)))
+    }
 
     /// Writes bytes at an offset. Creates the file if it does not exist. If the file is shorter
     /// than the offset, the gap is filled with zeros.
@@ -98,6 +108,10 @@ impl<D: Disk> Disk for &mut D {
 
     fn read(&self, name: &str) -> Result<Bytes, DiskError> {
         (**self).read(name)
+    }
+
+    fn read_part(&self, name: &str, offset: usize) -> Result<(usize, Bytes), DiskError> {
+        (**self).read_part(name, offset)
     }
 
     fn write(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {

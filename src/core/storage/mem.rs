@@ -313,6 +313,13 @@ impl Disk for MemDisk {
         Ok(Bytes::copy_from_slice(&file.bytes))
     }
 
+    fn read_part(&self, name: &str, offset: usize) -> Result<(usize, Bytes), DiskError> {
+        let bytes = &self.files[&self.find(name)?].bytes;
+        let rest = bytes.get(offset..).unwrap_or_default();
+        // The parts are so small that batches lie across their borders.
+        Ok((bytes.len(), Bytes::copy_from_slice(&rest[..rest.len().min(7 * SECTOR_BYTES)])))
+    }
+
     fn write(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         // A test can make this write fail, or redirect it to a wrong offset.
         let operation_number = self.begin_operation("writing", name)?;

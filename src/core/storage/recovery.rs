@@ -102,7 +102,7 @@ pub(super) fn read_log_if_any<D: Disk>(
     // Replay the segment files, oldest first.
     let mut log = RecoveredLog::default();
     for &number in segment_numbers {
-        let file = SegmentFile::new(number, disk.read(&segment_name(number))?);
+        let file = SegmentFile::open(disk, number)?;
 
         // A crash while creating the log leaves only an empty first segment. That is no log either.
         if is_new_folder && segment_numbers == [FIRST_SEGMENT] && file.has_no_batches() {
@@ -209,7 +209,7 @@ impl RecoveredLog {
         // Keep the last batch to rewrite it later: it may have reached only the OS cache.
         if let Some(sectors) = summary.last_batch_sectors {
             let first_sector = sectors.start;
-            let bytes = file.slice(sectors);
+            let bytes = file.copy(sectors)?;
             self.last_batch = Some(LastBatch { segment: file.number, first_sector, bytes });
         }
         Ok(())

@@ -13,7 +13,7 @@ use std::ops::RangeInclusive;
 use super::batch::{self, Position, StoredBatch};
 use super::files::Files;
 use super::sector::Sector;
-use super::segment::{FIRST_BATCH_SECTOR, SegmentFile, find_torn_batch, segment_name};
+use super::segment::{FIRST_BATCH_SECTOR, SegmentFile, find_torn_batch};
 use super::{Damage, Disk, Recovered, StorageError, StoredEntry, blob, recovery};
 
 /// What is wrong with a folder, and what that costs.
@@ -121,7 +121,7 @@ impl DamagedLog {
     fn read(disk: &impl Disk, segments: &[u64], report: &mut Report) -> Result<Self, StorageError> {
         let mut log = Self::default();
         for &number in segments {
-            let file = SegmentFile::new(number, disk.read(&segment_name(number))?);
+            let file = SegmentFile::load(disk, number)?;
             let mut follows_damage = false;
             for sector in 0..file.sector_count() {
                 let defect = file.classify_sector(sector).err();

@@ -18,12 +18,13 @@
 //! others up to the end of the segment. The number of a torn batch counts as used, or recovery
 //! could mistake its sectors for those of a later batch.
 
+use std::cell::{Ref, RefCell};
 use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::batch::{self, HardState, Position, StoredBatch};
-use super::disk::SECTOR_BYTES;
+use super::disk::{Disk, SECTOR_BYTES};
 use super::sector::{self, BatchAddress, BatchSectors, Sector};
 use super::{Damage, StorageError};
 use crate::core::types::codec::{DecodeError, Reader, Writer};
@@ -49,12 +50,14 @@ pub(super) struct Header {
     pub hard_state: HardState,
 }
 
-/// Segment file that was read into memory.
-#[derive(Debug)]
-pub(super) struct SegmentFile {
+/// Segment file that is being read.
+pub(super) struct SegmentFile<'a> {
     /// Number of the segment.
     pub number: u64,
-    bytes: Bytes,
+    disk: &'a dyn Disk,
+    length: usize,
+    /// Offset and bytes of the part that is in memory.
+    part: RefCell<(usize, Bytes)>,
 }
 
 /// How a segment (one log file) ends: sealed, open for more entries, or half-written after a crash.
@@ -156,9 +159,18 @@ impl Header {
     }
 }
 
-impl SegmentFile {
-    pub const fn new(number: u64, bytes: Bytes) -> Self {
-        Self { number, bytes }
+impl<'a> SegmentFile<'a> {
+    /// Opens a segment, whose parts are read as they are needed.
+    pub fn open(disk: &'a dyn Disk, number: u64) -> Result<Self, StorageError> {
+        let (length, part) = disk.read_part(&segment_name(number), 0)?;
+        Ok(Self { number, disk, length, part: RefCell::new((0, part)) })
+    }
+
+    /// Reads a whole segment, so that each later error concerns its content.
+    #[cfg(feature = "cli")]
+    pub fn load(disk: &'a dyn Disk, number: u64) -> Result<Self, StorageError> {
+        let bytes = disk.read(&segment_name(number))?;
+        Ok(Self { number, disk, length: bytes.len(), part: RefCell::new((0, bytes)) })
     }
 
     /// Decodes the header of the segment and checks the length of the file.
@@ -169,13 +181,13 @@ impl SegmentFile {
         let Sector::PartOfBatch(header_batch) = self.classify_sector(HEADER_SECTOR)? else {
             return Err(damaged("the header is missing"));
         };
-        let payload = sector::payload(self.sector(HEADER_SECTOR));
-        let header = Header::decode(payload, header_batch.number)
+        let sector = self.sector(HEADER_SECTOR)?;
+        let header = Header::decode(sector::payload(&sector), header_batch.number)
             .map_err(|error| damaged(&error.to_string()))?;
 
         // A segment file is created at its full size, so any other length means damage.
         let expected_len = u64::from(header.sector_count) * SECTOR_BYTES as u64;
-        if self.bytes.len() as u64 != expected_len {
+        if self.length as u64 != expected_len {
             return Err(damaged("the file's length does not match its header"));
         }
         Ok(header)
@@ -202,17 +214,34 @@ impl SegmentFile {
     }
 
     pub fn sector_count(&self) -> u32 {
-        (self.bytes.len() / SECTOR_BYTES) as u32
+        (self.length / SECTOR_BYTES) as u32
     }
 
     /// Returns the bytes of one sector.
-    fn sector(&self, index: u32) -> &[u8] {
-        &self.bytes[index as usize * SECTOR_BYTES..][..SECTOR_BYTES]
+    fn sector(&self, index: u32) -> Result<Ref<'_, [u8]>, StorageError> {
+        let offset = index as usize * SECTOR_BYTES;
+        let in_memory = || {
+            Ref::filter_map(self.part.borrow(), |(start, bytes)| {
+                bytes.get(offset.checked_sub(*start)?..)?.get(..SECTOR_BYTES)
+            })
+            .ok()
+        };
+        if let Some(sector) = in_memory() {
+            return Ok(sector);
+        }
+        // The next part gets the memory of this one.
+        self.part.take();
+        self.part.replace((offset, self.disk.read_part(&segment_name(self.number), offset)?.1));
+        in_memory().ok_or_else(|| self.damaged(index, "the file has shrunk while it was read"))
     }
 
     /// Returns the bytes of a range of sectors.
-    pub fn slice(&self, sectors: Range<u32>) -> Bytes {
-        self.bytes.slice(sectors.start as usize * SECTOR_BYTES..sectors.end as usize * SECTOR_BYTES)
+    pub fn copy(&self, sectors: Range<u32>) -> Result<Bytes, StorageError> {
+        let mut bytes = Vec::with_capacity(sectors.len() * SECTOR_BYTES);
+        for index in sectors {
+            bytes.extend_from_slice(&self.sector(index)?);
+        }
+        Ok(bytes.into())
     }
 
     /// Validates one sector of this log file, and returns whether it is empty or holds log data.
@@ -222,7 +251,7 @@ impl SegmentFile {
         if index >= self.sector_count() {
             return Ok(Sector::Empty);
         }
-        match sector::classify(self.sector(index), self.number, index) {
+        match sector::classify(&self.sector(index)?, self.number, index) {
             Sector::Damaged(reason) => Err(self.damaged(index, reason)),
             Sector::UnknownVersion(version) => {
                 Err(StorageError::Version { file: segment_name(self.number), version })
@@ -254,7 +283,7 @@ impl SegmentFile {
             if self.classify_sector(index)? != Sector::PartOfBatch(batch) {
                 return Ok(None);
             }
-            bytes.extend_from_slice(sector::payload(self.sector(index)));
+            bytes.extend_from_slice(sector::payload(&self.sector(index)?));
         }
         let sectors = first_sector..batch.last_sector + 1;
         Ok(Some(CompleteBatch { number: batch.number, sectors, bytes: bytes.into() }))
