@@ -1,10 +1,12 @@
-"""Runs `plimsoll fuzz` with its default options against stores on this machine, and writes the table of docs/stores.md.
+"""Runs `plimsoll fuzz` against stores on this machine, and writes the tables of docs/stores.md.
 
 The servers and `plimsoll` must be in the PATH, and this Python needs the clients of the drivers beside this file.
-Only the rows of the stores that are named, or of all installed ones, change.
+Only the rows of the stores that are named change. Without names, the default table takes the installed stores, and
+the others take all.
 """
 
 import argparse
+import fcntl
 import json
 import os
 import re
@@ -36,6 +38,7 @@ ENVIRONMENT = {
     "MINIO_UPDATE": "off",
     "MINIO_BROWSER": "off",
     "MINIO_CALLHOME_ENABLE": "off",
+    "PATH": f"{HERE}{os.pathsep}{os.environ['PATH']}",
 }
 
 
@@ -45,6 +48,7 @@ class Store(NamedTuple):
     start: str
     #: Command that prints the version, if the server does not tell it.
     version: str = ""
+    options: tuple[str, ...] = ()
 
 
 def driver(name: str, *arguments: str) -> str:
@@ -76,7 +80,7 @@ STORES = {
     "moto, DynamoDB": Store(driver("dynamodb"), MOTO, MOTO_VERSION),
     "moto, S3": Store(S3, MOTO, MOTO_VERSION),
     "NATS": Store(f"nats://{ADDRESS}", f"nats-server -a 127.0.0.1 -p {PORT} --jetstream --store_dir {{dir}}"),
-    "Plimsoll, one node": Store("deployments", "plimsoll node --config c/n1/plimsoll.yaml", "plimsoll --version"),
+    "Plimsoll, one node": Store("deployments", "plimsoll node --config c/n1/plimsoll.yaml"),
     "PostgreSQL": Store(
         f"postgres://test@{ADDRESS}/postgres",
         f"initdb -N -U test {{dir}}; postgres -D {{dir}} -h 127.0.0.1 -p {PORT} -k ''",
@@ -94,16 +98,71 @@ STORES = {
 }
 
 
+def scripted(target: str, script: str, servers: int, settings: str = "", *options: str) -> Store:
+    """Returns a store whose servers a script beside this file starts."""
+    start = f"{script}.sh {{index}} {{host}} {{hosts}} {{dir}} {settings}"
+    return Store(target, start, options=("--servers", str(servers), *options))
+
+
+def redis(settings: str) -> Store:
+    start = f"redis-server --protected-mode no --dir {{dir}} --appendonly yes {settings}"
+    return Store("redis://", start, options=("--servers", "1"))
+
+
+POSTGRES = "postgres://test@{host}/postgres"
+NODES = ("--cluster", "{host}", "--secret-file", "secret")
+POWER = {
+    "etcd": scripted("etcd://", "etcd", 1),
+    "etcd, 3 servers": scripted("etcd://", "etcd", 3),
+    "etcd, `--unsafe-no-fsync`": scripted("etcd://", "etcd", 1, "--unsafe-no-fsync"),
+    "NATS": scripted("nats://", "nats", 1),
+    "NATS, 3 servers": scripted("nats://", "nats", 3),
+    "NATS, `sync_interval: always`": scripted("nats://", "nats", 1, "sync_interval:always"),
+    "Plimsoll": scripted("test", "plimsoll", 1, "", *NODES),
+    "Plimsoll, 3 servers": scripted("test", "plimsoll", 3, "", *NODES),
+    "PostgreSQL": scripted(POSTGRES, "postgres", 1),
+    "PostgreSQL, `fsync=off`": scripted(POSTGRES, "postgres", 1, "--fsync=off"),
+    "PostgreSQL, `synchronous_commit=off`": scripted(POSTGRES, "postgres", 1, "--synchronous_commit=off"),
+    "Redis, `appendonly yes`": redis(""),
+    "Redis, `appendfsync always`": redis("--appendfsync always"),
+    "SQLite": Store("sqlite:{dir}/test.db", ""),
+    "SQLite, `synchronous=off`": Store("sqlite:{dir}/test.db?synchronous=off", ""),
+    "SQLite, WAL": Store("sqlite:{dir}/test.db?journal_mode=wal", ""),
+    "SQLite, WAL, `synchronous=normal`": Store("sqlite:{dir}/test.db?journal_mode=wal&synchronous=normal", ""),
+}
+PARTITIONS = {
+    "Consul, `consistent`": scripted("consul://", "consul", 3),
+    "Consul, `stale`": scripted("consul://?stale", "consul", 3),
+    "etcd": scripted("etcd://", "etcd", 3),
+    "etcd, `serializable`": scripted("etcd://?serializable", "etcd", 3),
+    "NATS, direct reads": scripted("nats://?direct", "nats", 3),
+    "NATS, reads from the leader": scripted("nats://", "nats", 3),
+    "Plimsoll": scripted("test", "plimsoll", 3, "", *NODES),
+    "Redis Cluster": scripted("redis://", "redis-cluster", 6, "", "--setup", "redis-cluster.sh join {endpoints}"),
+    "Redis Sentinel": scripted("redis://{host}:26379", "redis-sentinel", 3),
+}
+#: The stores of each table, and the promises that have a column in it.
+TABLES = {
+    "default": (STORES, []),
+    "power": (POWER, ["power-durability"]),
+    "partition": (PARTITIONS, ["partition-writes", "partition-locks", "partition-reads"]),
+}
+
+
 def run(command: list[str], folder: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=folder, env=ENVIRONMENT, capture_output=True, text=True, check=False)
 
 
-def fuzz(store: Store) -> dict[str, Any]:
+def fuzz(store: Store, promises: list[str]) -> dict[str, Any]:
     """Returns the report of one run, with the number of the server's version in `server`."""
-    command = ["plimsoll", "fuzz", "--json", store.target, "--start", store.start]
+    command = ["plimsoll", "fuzz", "--json", store.target, *store.options, *(f"--promise={name}" for name in promises)]
+    command += ["--start", store.start] if store.start else []
     with tempfile.TemporaryDirectory() as folder:
         if store.target.startswith("exec:"):
             command += ["--endpoint", ADDRESS]
+        elif "--cluster" in store.options:
+            Path(folder, "secret").touch(0o600)
+            Path(folder, "secret").write_text(os.urandom(32).hex())
         elif ":" not in store.target:
             run(["plimsoll", "init", "c", "--nodes", "1", "--base-port", str(PORT)], folder).check_returncode()
             command += ["--cluster", f"127.0.0.1:{PORT + 1}", "--secret-file", "c/secret"]
@@ -111,42 +170,61 @@ def fuzz(store: Store) -> dict[str, Any]:
         if not ended.stdout:
             sys.exit(ended.stderr)
         report: dict[str, Any] = json.loads(ended.stdout)
-        text = run(shlex.split(store.version), folder).stdout if store.version else report["server"]
+        told = report["server" if ":" in store.target else "plimsoll"]
+        text = run(shlex.split(store.version), folder).stdout if store.version else told
     version = re.search(r"\d+(\.\d+)+|\d{4}-\d\d-\d\d", text or "")
     return {**report, "server": version.group() if version else "?"}
 
 
+def share(verdicts: Counter[str], verdict: str) -> str:
+    return f" in {verdicts[verdict]} of {verdicts.total()}" if verdicts[verdict] < verdicts.total() else ""
+
+
 def cell(verdicts: Counter[str]) -> str:
-    if violations := verdicts["violated"]:
-        return "**violated**" + (f" in {violations} of {verdicts.total()}" if violations < verdicts.total() else "")
-    return "holds" if verdicts["holds"] else "-"
+    if verdicts["violated"]:
+        return "**violated**" + share(verdicts, "violated")
+    return "holds" + share(verdicts, "holds") if verdicts["holds"] else "not tested"
 
 
-def write_row(name: str, reports: list[dict[str, Any]]) -> None:
-    promises = list(reports[0]["promises"])
-    cells = [cell(Counter(report["promises"][promise]["verdict"] for report in reports)) for promise in promises]
-    before, _, rest = PAGE.read_text().partition("| store | version |")
-    table, _, after = rest.partition("\n\n")
-    start = f"| {name} | {reports[0]['server']} |"
-    rows = [row for row in table.splitlines()[2:] if not row.startswith(start)]
-    rows.append(f"{start} {len(reports)} | {' | '.join(cells)} |")
-    head = [f"| store | version | runs | {' | '.join(promises)} |", "|---" * (len(promises) + 3) + "|"]
-    PAGE.write_text(before + "\n".join(head + sorted(rows, key=str.lower)) + "\n\n" + after)
+def columns(reports: list[dict[str, Any]], promises: list[str]) -> dict[str, str]:
+    verdicts = {name: Counter(report["promises"][name]["verdict"] for report in reports) for name in reports[0]["promises"]}
+    if promises:
+        seconds = max(report["seconds"] for report in reports)
+        return {**{name: cell(verdicts[name]) for name in promises}, "longest run": f"{seconds:.0f} s"}
+    violated = [f"**{name}**{share(counts, 'violated')}" for name, counts in verdicts.items() if counts["violated"]]
+    held = sum(1 for counts in verdicts.values() if counts["holds"] and not counts["violated"])
+    return {"hold": str(held), "violated": ", ".join(violated) or "none"}
+
+
+def write_row(name: str, reports: list[dict[str, Any]], promises: list[str]) -> None:
+    cells = columns(reports, promises)
+    head = f"| store | version | runs | {' | '.join(cells)} |\n{'|---' * (len(cells) + 3)}|"
+    with PAGE.open() as page:
+        fcntl.flock(page, fcntl.LOCK_EX)
+        before, rest = page.read().split(head)
+        table, _, after = rest.partition("\n\n")
+        rows = [row for row in table.splitlines() if row and not row.startswith(f"| {name} |")]
+        rows.append(f"| {name} | {reports[0]['server']} | {len(reports)} | {' | '.join(cells.values())} |")
+        PAGE.write_text(before + "\n".join([head, *sorted(rows, key=str.lower)]) + "\n\n" + after)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("names", nargs="*", metavar="STORE", help=f"some of: {'; '.join(STORES)}")
+    parser.add_argument("names", nargs="*", metavar="STORE", help="the first cell of a row")
+    parser.add_argument("--table", choices=TABLES, default="default")
     parser.add_argument("--runs", type=int, default=1)
     arguments = parser.parse_args()
-    for name in arguments.names or [name for name, store in STORES.items() if shutil.which(store.start.split()[0])]:
+    stores, promises = TABLES[arguments.table]
+    if unknown := set(arguments.names) - set(stores):
+        parser.error(f"no store {unknown.pop()}; the table has: {'; '.join(stores)}")
+    for name in arguments.names or [name for name, it in stores.items() if promises or shutil.which(it.start.split()[0])]:
         reports = []
         for _ in range(arguments.runs):
-            reports.append(report := fuzz(STORES[name]))
+            reports.append(report := fuzz(stores[name], promises))
             print(f"{name}: {report['verdict']} in {report['seconds']:.0f} s", flush=True)
             for promise in [failure["promise"] for failure in report["failures"]] + report["not_tested"]:
                 print(f"  {promise}: {report['promises'][promise]['verdict']}: {report['promises'][promise]['evidence']}")
-        write_row(name, reports)
+        write_row(name, reports, promises)
 
 
 if __name__ == "__main__":

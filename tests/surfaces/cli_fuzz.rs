@@ -14,6 +14,8 @@ use crate::support::program::{self, PLIMSOLL, require};
 
 #[cfg(deliberate_bugs)]
 mod mutants;
+#[cfg(target_os = "linux")]
+mod outages;
 mod promises;
 mod sql;
 mod targets;
@@ -307,6 +309,11 @@ fn run_that_cannot_test_the_store_is_refused_with_the_cause() {
         (&["sqlite:test.db", "--header", "a: b"], "does not use HTTP"),
         (&["sqlite:test.db", "--promise", "lists"], "lacks the operation"),
         (&["sqlite:test.db", "--promise", "durability"], "needs --start"),
+        (&["sqlite:test.db", "--faults", "power"], "sqlite:{dir}/test.db"),
+        (&["sqlite:test.db?synchronous=of"], "write one of off"),
+        (&[&closed, "--faults", "partition"], "add --servers 3"),
+        (&[&format!("{closed}?stale&token=secret")], r#"the parameter "stale" is unknown"#),
+        (&["consul://127.0.0.1:9?stale&consistent"], "only one of"),
         (&["app:missing"], "its stores: app:cache"),
         (&["app:sessions", "--mode", "many"], "eventually consistent"),
         (&["sqlite:test.db", "--program", "wait"], "does not support `wait`"),

@@ -69,7 +69,10 @@ pub fn main() -> ExitCode {
     if let Some(exit) = lock::supervisor::run_if_requested(std::env::args_os()) {
         return exit.report();
     }
-    let command = match Cli::parse_process() {
+    if crate::tools::fuzz::drivers::sqlite::serve_if_requested(std::env::args_os()).is_some() {
+        return ExitCode::SUCCESS;
+    }
+    let mut command = match Cli::parse_process() {
         Ok(arguments) => arguments.command,
         Err(wrong_usage) if wrong_usage.use_stderr() => wrong_usage.exit(),
         Err(help) => {
@@ -77,6 +80,12 @@ pub fn main() -> ExitCode {
             return Exit::Done.report();
         }
     };
+    // Only a process without further threads can enter a user namespace.
+    if let Command::Fuzz(args) = &mut command
+        && let Err(exit) = fuzz::enter_network(args)
+    {
+        return exit.report();
+    }
     // On two cores, a node loses more by moving requests between threads than a second thread
     // gains. Its disks have threads of their own.
     let is_small_node = matches!(command, Command::Node(_))

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::driver::{
     CONNECT_TIMEOUT, Capabilities, Connection, Driver, RETRY_PAUSE, is_answer, is_fatal,
-    value_number, within,
+    is_lost_race, value_number, within,
 };
 use super::program::{Action, Requirement, Step, Write};
 use super::promise::Promise;
@@ -28,6 +28,10 @@ const VALUES_PER_CLIENT: i64 = 1_000;
 #[derive(Clone, Debug)]
 pub struct Exchange {
     pub client: usize,
+    /// `HOST:PORT` of the server that got the request, if that is known.
+    pub endpoint: Option<Arc<str>>,
+    /// True if the store has refused the request because another one was under way.
+    pub has_lost_race: bool,
     /// Times since the start of the run, in microseconds.
     pub sent_us: u64,
     pub answered_us: u64,
@@ -113,11 +117,17 @@ impl Exchange {
         format!("{what}: {result}")
     }
 
+    /// Names the client and its endpoint.
+    pub fn sender(&self) -> String {
+        let at = self.endpoint.as_ref().map(|endpoint| format!(" at {endpoint}"));
+        format!("client {}{}", self.client, at.unwrap_or_default())
+    }
+
     /// Describes one of some calls, with its times since the first one.
     pub fn line(calls: &[Self], index: usize) -> String {
-        let Self { client, sent_us, answered_us, request, result, .. } = &calls[index];
+        let call @ Self { sent_us, answered_us, request, result, .. } = &calls[index];
         let (from, to) = (sent_us - calls[0].sent_us, answered_us - calls[0].sent_us);
-        format!("call {}, client {client}, {from} to {to} µs: {request} -> {result}", index + 1)
+        format!("call {}, {}, {from} to {to} µs: {request} -> {result}", index + 1, call.sender())
     }
 }
 
@@ -133,13 +143,26 @@ pub struct Client {
     pub call_timeout: Duration,
     /// True if other clients start their calls at the same moment.
     pub is_racing: bool,
+    /// `HOST:PORT` of the client's endpoint, if it has a fixed one.
+    pub endpoint: Option<Arc<str>>,
+    /// True if the client connects with [`Driver::connect_beside_server`].
+    pub is_beside_server: bool,
 }
 
 impl Client {
     pub fn new(driver: Arc<dyn Driver>, totals: Arc<Totals>, number: usize) -> Self {
         let call_timeout = driver.capabilities().call_timeout;
-        let (connection, unknown_outcomes, is_racing) = (None, 0, false);
-        Self { driver, totals, connection, number, unknown_outcomes, call_timeout, is_racing }
+        Self {
+            driver,
+            totals,
+            connection: None,
+            number,
+            unknown_outcomes: 0,
+            call_timeout,
+            is_racing: false,
+            endpoint: None,
+            is_beside_server: false,
+        }
     }
 
     /// Sends a request, and returns it with its result.
@@ -159,6 +182,9 @@ impl Client {
         let answered_us = self.totals.now_us();
         let mut transcript =
             self.connection.as_mut().map(|it| it.take_transcript()).unwrap_or_default();
+        let redirected_to = self.connection.as_ref().and_then(|it| it.redirected_to());
+        let endpoint = redirected_to.or_else(|| self.endpoint.clone());
+        let has_lost_race = answer.as_ref().is_err_and(is_lost_race);
         let result = match answer {
             Ok(returned) => CallResult::Ok(returned),
             Err(error) if is_answer(&error) => failed(error.kind()),
@@ -168,8 +194,16 @@ impl Client {
                 self.give_up(&request, &error).await
             }
         };
-        let call =
-            Exchange { client: self.number, sent_us, answered_us, request, result, transcript };
+        let call = Exchange {
+            client: self.number,
+            endpoint,
+            has_lost_race,
+            sent_us,
+            answered_us,
+            request,
+            result,
+            transcript,
+        };
         if call.is_answered() {
             self.totals.answers.record_answer(&call.request);
         }
@@ -179,7 +213,7 @@ impl Client {
     /// Returns the result of a request that the store has not answered.
     async fn give_up(&mut self, request: &Request, error: &Error) -> CallResult {
         // A late answer on the old connection must not count as the answer to the next request.
-        self.connection.take_if(|connection| !connection.is_reusable());
+        self.connection.take_if(|connection| !connection.is_reusable() && !is_lost_race(error));
         self.totals.record_problem(error.message());
         self.totals.answers.record_error(request, error.message());
         sleep(RETRY_PAUSE).await;
@@ -197,7 +231,11 @@ impl Client {
         let connection = match &mut self.connection {
             Some(connection) => connection,
             None => {
-                let connected = within(CONNECT_TIMEOUT, self.driver.connect(self.number)).await;
+                let connecting = match self.is_beside_server {
+                    true => self.driver.connect_beside_server(self.number),
+                    false => self.driver.connect(self.number),
+                };
+                let connected = within(CONNECT_TIMEOUT, connecting).await;
                 self.connection
                     .insert(connected.map_err(|error| error.with_outcome(Outcome::None))?)
             }

@@ -3,6 +3,7 @@
 //! Requests and answers have the types of [`crate::check::history`]. All values are integers, and no
 //! program writes a value twice. A store without versions can therefore use the value as the version.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -33,6 +34,16 @@ pub trait Driver: Send + Sync {
 
     /// Connects a client. Its number, modulo the number of endpoints, selects the endpoint.
     async fn connect(&self, client: usize) -> Result<Box<dyn Connection>>;
+
+    /// Connects a client that shares the fate of its server in a partition, and moves to no other.
+    async fn connect_beside_server(&self, client: usize) -> Result<Box<dyn Connection>> {
+        self.connect(client).await
+    }
+
+    /// Names the kind of reads that the driver sends, if the store has several.
+    fn reads(&self) -> Option<&'static str> {
+        None
+    }
 
     /// Creates what the run needs in the store, such as a bucket, unless it exists.
     ///
@@ -86,6 +97,11 @@ pub trait Connection: Send {
         String::new()
     }
 
+    /// Returns `HOST:PORT` of the server that got the latest request, if it may not be the client's endpoint.
+    fn redirected_to(&self) -> Option<Arc<str>> {
+        None
+    }
+
     /// Returns true if the connection can be used again after its latest request has failed.
     fn is_reusable(&self) -> bool {
         false
@@ -97,6 +113,8 @@ pub trait Connection: Send {
 pub struct Capabilities {
     /// The promises for which the store has the operations.
     pub promises: Promises,
+    /// Reason why the other promises are not tested.
+    pub why_lacking: &'static str,
     pub deletes: bool,
     /// True if the answer to a delete says whether the key existed. Otherwise the driver always
     /// reports that it did, and a conditional delete of an absent key may succeed.
@@ -114,6 +132,8 @@ pub struct Capabilities {
 }
 
 impl Capabilities {
+    pub const STORE_LACKS: &str = "the store lacks the operation";
+
     /// The promises of every linearizable store.
     pub const LINEARIZABLE: Promises =
         Promises::of(&[Promise::Durability, Promise::FreshReads, Promise::Programs]);
@@ -121,6 +141,7 @@ impl Capabilities {
     /// A linearizable store that has conditions, and no other optional operation.
     pub const CONDITIONS_ONLY: Self = Self {
         promises: Self::LINEARIZABLE.and(Promises::CONDITIONS),
+        why_lacking: "the driver lacks the operation",
         deletes: true,
         reports_deletes: true,
         has_atomic_lists: true,
@@ -334,4 +355,13 @@ pub fn unsupported(request: &Request) -> Error {
 /// Converts the error of a request that has certainly changed nothing.
 pub fn without_effect(error: impl std::fmt::Display) -> Error {
     unavailable(error).with_outcome(Outcome::None)
+}
+
+/// Converts the error of a write that the store has refused because another one was under way.
+pub fn lost_race(error: impl std::fmt::Display) -> Error {
+    without_effect(error).with_detail("rival", true)
+}
+
+pub fn is_lost_race(error: &Error) -> bool {
+    error.detail("rival").is_some()
 }

@@ -13,8 +13,13 @@ pub struct Evidence {
     tallies: BTreeMap<Promise, Tally>,
     /// The first failure of each violated promise, in the order in which they were found.
     pub failures: Vec<Failure>,
-    /// The error that has ended the run after a violation.
+    /// The error that has ended the run after a violation, or in an outage.
     pub error: Option<String>,
+    /// End of the output of each server at the time of that error.
+    pub server_logs: Vec<String>,
+    /// The kind of reads that was tested, if the store has several.
+    pub reads: Option<&'static str>,
+    pub is_interrupted: bool,
 }
 
 #[derive(Debug, Default)]
@@ -22,7 +27,9 @@ pub(super) struct Tally {
     /// Number of deciding situations, including those that violated the promise.
     pub situations: u64,
     pub violations: u64,
-    /// Reason why the latest attempt has decided nothing.
+    /// Number of particular situations that are missing, however many others there are.
+    pub missing: u64,
+    /// Reason why attempts decide nothing.
     pub doubt: String,
     pub obstacle: Option<Obstacle>,
 }
@@ -84,11 +91,12 @@ impl Evidence {
 
     pub fn finding(&self, promise: Promise) -> Finding {
         let untouched = Tally::default();
-        let Tally { situations, violations, doubt, obstacle } =
+        let Tally { situations, violations, missing, doubt, obstacle } =
             self.tallies.get(&promise).unwrap_or(&untouched);
         let Standard { situations: name, needed, .. } = promise.standard();
+        let needed = needed.max(situations + missing);
         let failure = self.failures.iter().find(|failure| failure.promise == promise);
-        let (verdict, text) = match (failure, obstacle) {
+        let (verdict, mut text) = match (failure, obstacle) {
             (Some(Failure { frequency: Some(frequency), .. }), _) => {
                 ("violated", frequency.clone())
             }
@@ -100,10 +108,20 @@ impl Evidence {
             (None, None) if *situations >= needed => ("holds", format!("{situations} {name}")),
             (None, None) => {
                 let doubt = Some(doubt).filter(|doubt| !doubt.is_empty()).or(self.error.as_ref());
-                let why = doubt.map_or("the time was over; raise --for", String::as_str);
+                let why = match doubt {
+                    _ if self.is_interrupted => "the run was interrupted",
+                    Some(doubt) => doubt.lines().next().unwrap_or_default(),
+                    None => "the time was over; raise --for",
+                };
                 (Finding::NOT_TESTED, format!("only {situations} of {needed} {name}: {why}"))
             }
         };
+        if let Some(reads) = self.reads
+            && promise.without_outage() == Promise::FreshReads
+            && verdict != Finding::NOT_TESTED
+        {
+            text += &format!(" ({reads})");
+        }
         let violations = (*violations).max(failure.is_some().into());
         Finding { promise, verdict, situations: *situations, violations, text, obstacle: *obstacle }
     }

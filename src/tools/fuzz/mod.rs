@@ -1,7 +1,8 @@
 //! Tests the conditional writes of a store, for `plimsoll fuzz`.
 //!
 //! A store makes [promises](Promise). A run first aims one of the `workloads` at each of them, and
-//! then tries random programs. `evidence` turns what it has observed into verdicts.
+//! then tries random programs. On request it ends with *outages*: partitions and power failures.
+//! `evidence` turns what it has observed into verdicts.
 //!
 //! A [`Program`] is a short list of steps for each of its clients, such as `put a if-absent`. It
 //! uses keys of its own, so many programs run at the same time. Two judges exist:
@@ -38,7 +39,7 @@ mod tests;
 mod totals;
 mod workloads;
 
-pub use driver::{CONNECT_TIMEOUT, Driver, wait_until_available};
+pub use driver::{CONNECT_TIMEOUT, Driver, START_TIMEOUT, wait_until_available};
 pub use evidence::{Evidence, Finding, Obstacle};
 pub use guided::check_fuzzer_input;
 pub use program::Program;

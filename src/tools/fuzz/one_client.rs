@@ -68,7 +68,8 @@ pub async fn run(
         times_ms.push(sent_ms);
         if let Some(mismatch) = mismatch {
             let line = |(ms, call): (_, &Exchange)| {
-                format!("at {ms} ms: {} -> {}", call.request, call.result)
+                let to = call.endpoint.as_ref().map(|it| format!(", to {it}")).unwrap_or_default();
+                format!("at {ms} ms{to}: {} -> {}", call.request, call.result)
             };
             return Ok(Verdict::Violated(Contradiction {
                 sentence: format!("`{step}` {mismatch}"),

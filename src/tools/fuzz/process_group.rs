@@ -2,6 +2,7 @@
 //!
 //! A signal for the group also reaches the children of the shell, and Ctrl-C reaches none of them.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::process::Command;
 
@@ -12,19 +13,17 @@ pub enum Signal {
     Continue,
 }
 
-#[cfg(unix)]
-pub fn shell_command(command: &str) -> Command {
-    use std::os::unix::process::CommandExt as _;
-    let mut shell = Command::new("sh");
-    shell.args(["-c", command]).process_group(0);
-    shell
+pub fn command_in_new_group(program: impl AsRef<OsStr>, arguments: &[&str]) -> Command {
+    let mut command = Command::new(program);
+    command.args(arguments);
+    #[cfg(unix)]
+    std::os::unix::process::CommandExt::process_group(&mut command, 0);
+    command
 }
 
-#[cfg(not(unix))]
 pub fn shell_command(command: &str) -> Command {
-    let mut shell = Command::new("cmd");
-    shell.args(["/C", command]);
-    shell
+    let (shell, option) = if cfg!(unix) { ("sh", "-c") } else { ("cmd", "/C") };
+    command_in_new_group(shell, &[option, command])
 }
 
 /// Sends a signal to a shell and its children. Returns false if all of them have ended.

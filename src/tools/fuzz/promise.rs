@@ -20,6 +20,10 @@ pub enum Promise {
     Lists,
     Transactions,
     Programs,
+    PowerDurability,
+    PartitionWrites,
+    PartitionLocks,
+    PartitionReads,
 }
 
 /// What a run must observe before a promise holds.
@@ -62,6 +66,28 @@ impl Promise {
                 "A transaction takes effect completely and at once, or not at all."
             }
             Self::Programs => "Any requests get answers that one order of them explains.",
+            Self::PowerDurability => {
+                "An acknowledged write survives a power failure of all servers."
+            }
+            Self::PartitionWrites => {
+                "An acknowledged write survives a partition between the servers."
+            }
+            Self::PartitionLocks => {
+                "A lock has one holder, also in a partition between the servers."
+            }
+            Self::PartitionReads => {
+                "In a partition, a read fails or sees each write that has finished before."
+            }
+        }
+    }
+
+    /// Returns the promise that this one extends to an outage, or else this one.
+    pub const fn without_outage(self) -> Self {
+        match self {
+            Self::PowerDurability | Self::PartitionWrites => Self::Durability,
+            Self::PartitionLocks => Self::Create,
+            Self::PartitionReads => Self::FreshReads,
+            _ => self,
         }
     }
 
@@ -81,6 +107,11 @@ impl Promise {
             Self::Lists => ("lists", 10, 100),
             Self::Transactions => ("races", 30, 500),
             Self::Programs => ("programs", 20, 20),
+            Self::PowerDurability => ("power failures during writes", 3, 5),
+            // Their workload also needs a partition for each server.
+            Self::PartitionWrites | Self::PartitionLocks | Self::PartitionReads => {
+                ("partitions", 2, 2)
+            }
         };
         Standard { situations, needed, wanted }
     }
@@ -88,7 +119,7 @@ impl Promise {
     /// Returns the text of a program with the requests that the workload of the promise sends.
     pub(super) const fn example(self) -> &'static str {
         match self {
-            Self::Create => "put a if-absent | put a if-absent",
+            Self::Create | Self::PartitionLocks => "put a if-absent | put a if-absent",
             Self::CompareAndSet => "put a; put a if-latest | get a; put a if-latest",
             Self::OldVersion => "put a; delete a; put a; put a if-older",
             Self::AbsentKey => "put a; delete a; put a if-latest",
@@ -96,9 +127,11 @@ impl Promise {
             Self::NoEarlyExpiry => "put-ttl a; wait half; get a",
             Self::NoLateExpiry => "put-ttl a; wait; get a",
             Self::LongTtl => "put-long-ttl a; get a",
-            Self::Durability | Self::Programs => "put a; get a",
+            Self::Durability | Self::PowerDurability | Self::PartitionWrites | Self::Programs => {
+                "put a; get a"
+            }
             Self::Fencing => "put a; delete a; put a",
-            Self::FreshReads => "put a | get a",
+            Self::FreshReads | Self::PartitionReads => "put a | get a",
             Self::Lists => "put a; put b; list 1; list 1 after a",
             Self::Transactions => "transact put a, put b | get a; get b",
         }
@@ -113,7 +146,7 @@ impl fmt::Display for Promise {
 
 /// A set of promises.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Promises(u16);
+pub struct Promises(u32);
 
 impl Promises {
     pub const CONDITIONS: Self = Self::of(&[
@@ -125,11 +158,17 @@ impl Promises {
     ]);
     pub const EXPIRY: Self =
         Self::of(&[Promise::NoEarlyExpiry, Promise::NoLateExpiry, Promise::LongTtl]);
+    pub const OUTAGES: Self = Self::of(&[
+        Promise::PowerDurability,
+        Promise::PartitionWrites,
+        Promise::PartitionLocks,
+        Promise::PartitionReads,
+    ]);
 
     pub const fn of(mut promises: &[Promise]) -> Self {
         let mut bits = 0;
         while let [first, rest @ ..] = promises {
-            bits |= 1 << *first as u16;
+            bits |= 1 << *first as u32;
             promises = rest;
         }
         Self(bits)

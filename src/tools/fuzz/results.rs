@@ -5,7 +5,7 @@ use super::faults::Fault;
 use super::linearize::history_of;
 use super::program::Program;
 use super::promise::Promise;
-use super::totals::Event;
+use super::totals::{Event, Totals};
 use crate::core::check::history::Call;
 use crate::core::check::reasons::with_guilty_writes;
 use crate::core::check::violation::Violation;
@@ -46,6 +46,12 @@ impl Contradiction {
             lines: self.lines.iter().map(|line| self.shorten(line)).collect(),
             ..self
         }
+    }
+
+    /// Returns the events that belong to the story, if it needs any of these faults.
+    pub(super) fn events(&self, faults: &[Fault], totals: &Totals) -> Vec<Event> {
+        let period_us = self.calls[0].sent_us..self.calls[self.wrong_call].answered_us;
+        if faults.is_empty() { Vec::new() } else { totals.events_during(period_us) }
     }
 
     pub fn shorten(&self, text: &str) -> String {

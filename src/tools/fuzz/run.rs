@@ -1,4 +1,4 @@
-//! Runs the workloads, and then programs until one fails or the time is over.
+//! Runs the workloads, then programs until one fails or the time is over, and then the outages.
 //!
 //! The programs have two phases. In one, each program has one client, and there are no faults. In the
 //! other, programs have several clients, and the kinds of faults occur in turn. They leave out the
@@ -26,15 +26,17 @@ use super::results::{Contradiction, Failure, Verdict};
 use super::scope::{Mode, Options};
 use super::shrink::{SHRINK_TIME, frequency, is_minimal, random_simpler_program, shrink};
 use super::totals::{Totals, lock};
-use super::workloads::{CROWD_SIZE, Deadlines, PATIENCE, Workloads};
+use super::workloads::{CROWD_SIZE, Deadlines, Workloads};
 use crate::core::types::error::Result;
 
 /// Only every fourth lane uses TTLs, because its programs spend most of their time waiting.
 const LANES_PER_LANE_WITH_TTL: usize = 4;
 /// Time to search for a simpler program under faults. A short program has little to gain.
 const SHRINK_TIME_PER_STEP: Duration = Duration::from_millis(700);
-/// Longest run without `--for`.
+/// Usual limit of a run without `--for`, apart from its outages.
 const DEFAULT_TIME_MAX: Duration = Duration::from_secs(60);
+/// Limit of the workloads of such a run for a store that answers slowly.
+const SLOW_STORE_TIME_MAX: Duration = Duration::from_secs(300);
 /// Time for programs in a run without `--for`.
 const DEFAULT_PROGRAM_TIME: Duration = Duration::from_secs(10);
 /// Longest time for programs after a workload has found a violation.
@@ -47,6 +49,8 @@ pub struct Run {
     pub key_prefix: String,
     driver: Arc<dyn Driver>,
     options: Options,
+    /// Time for the outages, if the user has set one. That of the options is for the rest.
+    outage_time: Option<Duration>,
     started: Instant,
     is_interrupted: AtomicBool,
     has_lane_stopped: AtomicBool,
@@ -76,13 +80,26 @@ impl Run {
     ///
     /// # Errors
     /// `INVALID` if the options need an operation or a guarantee that the store does not claim.
-    pub fn new(driver: Arc<dyn Driver>, options: Options, faults: &Injector) -> Result<Arc<Self>> {
-        options.check(&driver.capabilities(), faults)?;
+    pub fn new(
+        driver: Arc<dyn Driver>,
+        mut options: Options,
+        faults: &Injector,
+    ) -> Result<Arc<Self>> {
+        let store = driver.capabilities();
+        options.check(&store, faults)?;
+        let aims = Promise::all().filter(|it| options.obstacle(*it, &store, faults).is_none());
+        let (outages, others): (Vec<_>, Vec<_>) = aims.partition(|it| Promises::OUTAGES.has(*it));
+        let mut outage_time = options.duration;
+        if !outages.is_empty() && !others.is_empty() {
+            outage_time = options.duration.map(|total| total * 2 / 3);
+            options.duration = options.duration.map(|total| total / 3);
+        }
         Ok(Arc::new(Self {
             totals: Arc::default(),
             key_prefix: format!("fuzz-{:08x}-", fastrand::u32(..)),
             driver,
             options,
+            outage_time,
             started: Instant::now(),
             is_interrupted: AtomicBool::new(false),
             has_lane_stopped: AtomicBool::new(false),
@@ -109,15 +126,17 @@ impl Run {
         for promise in Promise::all() {
             evidence.tally(promise).obstacle = self.options.obstacle(promise, &store, faults);
         }
+        let has_programs = evidence.tally(Promise::Programs).obstacle.is_none();
+        let workloads = self.workloads(has_programs);
         let tested = async {
-            let clients = self.run_workloads(&mut evidence, faults).await?;
+            let clients = workloads.run(self.client_count(), &mut evidence, faults).await?;
             self.totals.workloads_us.store(self.totals.now_us(), Ordering::Relaxed);
-            if evidence.tally(Promise::Programs).obstacle.is_none() {
+            if has_programs {
                 self.run_programs(clients, &mut evidence, faults).await?;
             }
             Ok(())
         };
-        let tested: Result<()> = tested.await;
+        let mut tested: Result<()> = tested.await;
         _ = self.totals.elapsed_us.compare_exchange(
             0,
             self.totals.now_us(),
@@ -129,25 +148,51 @@ impl Run {
             .fetch_or(tested.is_err() || !store.deletes, Ordering::Relaxed);
         match tested {
             Err(error) if evidence.failures.is_empty() => return Err(error),
-            Err(error) => evidence.error = Some(error.message().to_owned()),
-            Ok(()) => {}
+            Ok(()) if faults.kinds.iter().any(|kind| kind.is_outage()) => {
+                tested = self.run_outages(&workloads, &mut evidence, faults).await;
+            }
+            _ => {}
         }
+        if let Err(error) = tested {
+            evidence.error = Some(error.message().to_owned());
+            evidence.server_logs = faults.server_logs();
+        }
+        (evidence.reads, evidence.is_interrupted) = (self.driver.reads(), self.is_interrupted());
         Ok(evidence)
     }
 
-    /// Creates a client. The numbers below that of the first client are for probes of the endpoints.
-    fn new_client(&self, index: usize) -> Client {
-        let number = self.driver.capabilities().endpoints + index;
-        Client::new(Arc::clone(&self.driver), Arc::clone(&self.totals), number)
-    }
-
-    async fn run_workloads(
+    /// Runs the outages. An interrupt abandons their round, which may take a minute.
+    async fn run_outages(
         &self,
+        workloads: &Workloads<'_>,
         evidence: &mut Evidence,
         faults: &mut Injector,
-    ) -> Result<Vec<Client>> {
+    ) -> Result<()> {
+        let before_us = self.totals.elapsed_us.swap(0, Ordering::Relaxed);
+        let end = self.outage_time.map(|time| Instant::now() + time);
+        let interrupt = async {
+            while !self.is_interrupted() {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        let result = tokio::select! {
+            biased;
+            () = interrupt => Ok(()),
+            result = workloads.run_outages(self.client_count(), end, evidence, faults) => result,
+        };
+        faults.end_outage();
+        let now_us = self.totals.now_us();
+        self.totals.workloads_us.fetch_add(now_us - before_us, Ordering::Relaxed);
+        self.totals.elapsed_us.store(now_us, Ordering::Relaxed);
+        result
+    }
+
+    fn client_count(&self) -> usize {
         let store = self.driver.capabilities();
-        let has_programs = evidence.tally(Promise::Programs).obstacle.is_none();
+        if self.options.has_one_client(&store) { 1 } else { CROWD_SIZE.max(store.endpoints) }
+    }
+
+    fn workloads(&self, has_programs: bool) -> Workloads<'_> {
         let total = self.options.duration.unwrap_or(DEFAULT_TIME_MAX);
         let (wanted, needed) = match self.options.duration {
             _ if !has_programs => (total, total),
@@ -157,29 +202,23 @@ impl Run {
         let deadlines = Deadlines {
             wanted: self.started + wanted,
             needed: self.started + needed,
+            last: self.started + self.options.duration.map_or(SLOW_STORE_TIME_MAX, |_| needed),
             is_time_the_goal: !has_programs && self.options.duration.is_some(),
         };
-
-        let count =
-            if self.options.has_one_client(&store) { 1 } else { CROWD_SIZE.max(store.endpoints) };
-        let mut clients: Vec<_> = (0..count).map(|index| self.new_client(index)).collect();
-        for client in &mut clients {
-            client.call_timeout = store.call_timeout.max(PATIENCE);
-        }
-        let workloads = Workloads {
+        Workloads {
             driver: &self.driver,
             totals: &self.totals,
             key_prefix: &self.key_prefix,
-            claimed: store.promises.without(self.options.not_promised),
+            claimed: self.driver.capabilities().promises.without(self.options.not_promised),
             deadlines,
             is_interrupted: &self.is_interrupted,
-        };
-        workloads.run(clients, evidence, faults).await
+        }
     }
 
     /// Creates the lanes. They take over the clients of the workloads, which may have started processes.
     fn new_lanes(&self, clients: Vec<Client>, store: Capabilities, faults: &Injector) -> Vec<Lane> {
-        let further_clients = (clients.len()..).map(|index| self.new_client(index));
+        let workloads = self.workloads(true);
+        let further_clients = (clients.len()..).map(|index| workloads.new_client(index, faults));
         let mut clients = clients.into_iter().chain(further_clients);
         let new_lane = |index: usize| {
             // Half of the lanes sit out each fault. The others keep the store busy during it.
@@ -209,6 +248,7 @@ impl Run {
         store.promises = store.promises.without(self.options.not_promised.and(evidence.violated()));
         let mut lanes = self.new_lanes(clients, store, faults);
         let mut kinds = faults.kinds.clone();
+        kinds.retain(|kind| !kind.is_outage());
         kinds.retain(|kind| *kind != Fault::Kill || store.promises.has(Promise::Durability));
 
         let mut total = match self.options.duration {
@@ -220,12 +260,11 @@ impl Run {
             total = total.min(PROGRAM_TIME_AFTER_VIOLATION);
         }
         let mut schedule = self.schedule(total, &store, !kinds.is_empty()).into_iter();
-        let mut failure = None;
+        let (mut failure, started) = (None, Instant::now());
         while failure.is_none() && !self.is_interrupted() {
             let is_short =
                 self.totals.programs.load(Ordering::Relaxed) < Promise::Programs.standard().needed;
-            let has_time =
-                self.started.elapsed() < DEFAULT_TIME_MAX && self.options.program.is_none();
+            let has_time = started.elapsed() < DEFAULT_TIME_MAX && self.options.program.is_none();
             let extension = (is_extensible && is_short && has_time)
                 .then(|| (self.options.mode.unwrap_or(Mode::One), Duration::from_secs(1)));
             let Some((mode, duration)) = schedule.next().or(extension) else { break };
@@ -427,15 +466,24 @@ impl Run {
         earlier_faults: u64,
     ) -> Failure {
         let faults = self.suspected_faults(phase, earlier_faults);
-        let blamed = blame(&contradiction, &faults);
+        let blamed = match blame(&contradiction, &faults) {
+            // One read can't tell a lost write from a replica that lags.
+            Promise::Durability | Promise::LongTtl | Promise::NoEarlyExpiry
+                if self.driver.capabilities().endpoints > 1
+                    && !contradiction.calls[contradiction.wrong_call].request.is_write() =>
+            {
+                Promise::FreshReads
+            }
+            blamed => blamed,
+        };
         // A store without the operations of a promise can still give a wrong answer of that kind.
         let is_claimed = self.driver.capabilities().promises.has(blamed);
         Failure {
             promise: if is_claimed { blamed } else { Promise::Programs },
             program,
             frequency: None,
+            events: contradiction.events(&faults, &self.totals),
             faults,
-            events: self.totals.events_since(contradiction.calls[0].sent_us),
             contradiction,
             server_logs: Vec::new(),
             found_after_us: self.totals.now_us(),

@@ -76,18 +76,17 @@ impl Options {
         faults: &Injector,
     ) -> Option<Obstacle> {
         use Promise::*;
+        let (outage, basis) = (Fault::outage_for(promise), promise.without_outage());
         let needs_many =
-            matches!(promise, Create | CompareAndSet | Durability | FreshReads | Transactions);
+            matches!(basis, Create | CompareAndSet | Durability | FreshReads | Transactions);
         Some(match promise {
             Fencing if !store.promises.has(promise) => {
                 Obstacle::NotClaimed("the driver does not claim that versions grow")
             }
-            Durability | FreshReads if !store.promises.has(promise) => {
+            _ if matches!(basis, Durability | FreshReads) && !store.promises.has(basis) => {
                 Obstacle::NotClaimed("the store is eventually consistent")
             }
-            _ if !store.promises.has(promise) => {
-                Obstacle::NotClaimed("the store lacks the operation")
-            }
+            _ if !store.promises.has(basis) => Obstacle::NotClaimed(store.why_lacking),
             _ if self.not_promised.has(promise) => Obstacle::NotClaimed("named in --not-promised"),
             _ if self.selected.is_some_and(|selected| !selected.has(promise)) => {
                 Obstacle::NotClaimed("not named in --promise")
@@ -96,9 +95,22 @@ impl Options {
             AbsentKey if !store.promises.has(CompareAndSet) && !store.reports_deletes => {
                 Obstacle::NotClaimed("the store does not report whether a delete has found its key")
             }
+            PartitionLocks if self.not_promised.has(Create) => {
+                Obstacle::NotClaimed("create is named in --not-promised")
+            }
+            _ if outage.is_some_and(|it| !faults.kinds.contains(&it)) => {
+                Obstacle::SetUp(match promise {
+                    PowerDurability => "needs --faults power",
+                    _ if faults.place.network.is_some() && faults.servers.len() > 1 => {
+                        "needs --faults partition"
+                    }
+                    _ => "needs --servers 3",
+                })
+            }
             Durability if faults.servers.is_empty() => Obstacle::SetUp("needs --start"),
             Programs => return None,
             _ if self.program.is_some() => Obstacle::Limit("--program runs no workloads"),
+            PowerDurability if store.endpoints == 1 => return None,
             _ if needs_many && self.has_one_client(store) => Obstacle::Limit("needs --mode many"),
             Durability if !faults.kinds.contains(&Fault::Kill) => {
                 Obstacle::Limit("needs the fault kill")

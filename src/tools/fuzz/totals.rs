@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::answers::Answers;
@@ -24,7 +25,7 @@ pub struct Totals {
     pub faults: AtomicU64,
     /// Duration of the run, in microseconds. It is 0 until the last program has ended.
     pub elapsed_us: AtomicU64,
-    /// Time before the first program, in microseconds.
+    /// Time without programs, in microseconds.
     pub workloads_us: AtomicU64,
     /// Reason why the latest undecided program is undecided.
     pub undecided_reason: Mutex<String>,
@@ -32,6 +33,8 @@ pub struct Totals {
     pub last_problem: Mutex<String>,
     pub answers: Answers,
     pub has_leftover_keys: AtomicBool,
+    /// The latest step of a slow workload, for the user.
+    pub progress: watch::Sender<String>,
     events: Mutex<VecDeque<Event>>,
 }
 
@@ -49,6 +52,8 @@ impl Default for Start {
 pub struct Event {
     pub at_us: u64,
     pub text: String,
+    /// Number of faults that have ended before this one.
+    fault: u64,
 }
 
 impl Totals {
@@ -71,14 +76,24 @@ impl Totals {
         if events.len() == EVENTS_MAX {
             events.pop_front();
         }
-        events.push_back(Event { at_us: self.now_us(), text });
+        events.push_back(Event {
+            at_us: self.now_us(),
+            text,
+            fault: self.faults.load(Ordering::Relaxed),
+        });
     }
 
-    /// Returns the events since a time, and the last two before it.
-    pub(super) fn events_since(&self, start_us: u64) -> Vec<Event> {
+    pub(super) fn end_fault(&self, text: &str) {
+        self.record_event(text.to_owned());
+        self.faults.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the events of the faults during a period, or else those of the last fault before it.
+    pub(super) fn events_during(&self, period_us: std::ops::Range<u64>) -> Vec<Event> {
         let events = lock(&self.events);
-        let earlier = events.partition_point(|event| event.at_us < start_us);
-        events.range(earlier.saturating_sub(2)..).cloned().collect()
+        let begun = || events.iter().filter(|event| event.at_us <= period_us.end);
+        let first = begun().find(|event| event.at_us >= period_us.start).or(begun().next_back());
+        begun().filter(|event| first.is_some_and(|it| event.fault >= it.fault)).cloned().collect()
     }
 }
 

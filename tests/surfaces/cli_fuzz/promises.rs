@@ -111,16 +111,18 @@ fn report_has_the_messages_the_kill_and_the_log_as_text() {
     let page = fs::read_to_string(folder.path().join("bugs.md")).unwrap();
     let mut rest = page.as_str();
     for part in [
-        "server: planted 1",
-        "start of server 1: exec python3",
+        "# planted 1: ",
         "**Promise:** An acknowledged write survives",
         "kills during writes",
+        " at 127.0.0.1:",
         r#"> {"op":"put","key":"fuzz-"#,
         r#"< {"ok": true, "version": "#,
         "server 1 is killed",
         r#"< {"value": null}"#,
         "````text\nlistening ``` <b>\\x1b[31m\n",
         "--promise durability",
+        "tested by: Plimsoll 0.",
+        "start of server 1: exec python3",
     ] {
         rest = &rest[rest.find(part).unwrap_or_else(|| panic!("no {part:?} in order: {page}"))..];
     }
@@ -134,8 +136,15 @@ fn limited_run_names_what_it_has_not_tested() {
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success(), "{text}");
     assert!(text.lines().last().unwrap().contains("not tested: create, compare-and-set"), "{text}");
+    assert!(text.contains("--faults power") && text.contains("--servers"), "{text}");
     let error = fuzz_error(&folder, &[&arguments[..], &["--require"]].concat());
     assert!(error.contains("not tested: create (needs --mode many)"), "{error}");
+}
+
+#[test]
+fn limited_run_without_evidence_keeps_its_exit_code_but_has_not_passed() {
+    let report = fuzz(&tempdir().unwrap(), &["app:cache", "--promise=create", "--for=1ms"], 0);
+    assert_eq!(report["verdict"], "undecided");
 }
 
 #[test]

@@ -6,9 +6,9 @@ use std::process::Command;
 use tempfile::tempdir;
 
 use super::promises::violated;
-use super::{PLIMSOLL, fuzz, fuzz_error, new_cluster};
+use super::{PLIMSOLL, fuzz, fuzz_error, new_cluster, plimsoll};
 use crate::support::ports::free_ports;
-use crate::support::program::require;
+use crate::support::program::{self, require};
 use crate::support::search::search;
 
 const MINIO: &str = "MINIO_ROOT_USER=dummy MINIO_ROOT_PASSWORD=dummy/secret MINIO_UPDATE=off \
@@ -158,4 +158,50 @@ fn new_leader_of_etcd_may_renew_a_lease() {
         error.contains("a new leader has renewed") || error.contains("did not answer"),
         "{error}"
     );
+}
+
+#[test]
+fn dotted_name_beside_an_endpoint_of_s3_is_ambiguous() {
+    let (folder, endpoint) = (tempdir().unwrap(), format!("127.0.0.1:{}", free_ports(1)));
+    let error = |url| {
+        let mut command = program::plimsoll(&folder, &["fuzz", url]);
+        let output =
+            command.env("AWS_ENDPOINT_URL_S3", format!("http://{endpoint}")).output().unwrap();
+        String::from_utf8(output.stderr).unwrap()
+    };
+    assert!(
+        error("s3://a.localhost/b")
+            .contains("s3:///a.localhost/b for the bucket, or s3://a.localhost:443/b")
+    );
+    assert!(error("s3:///a.localhost/b").contains(&format!("cannot connect to {endpoint}")));
+}
+
+#[test]
+#[ignore = "needs python3"]
+fn race_counts_if_its_losers_get_409_from_a_bucket_in_the_host() {
+    require(&["python3"]);
+    let (folder, port) = (tempdir().unwrap(), free_ports(1));
+    let server = format!(
+        r#"import http.server, time
+objects = {{}}
+class Handler(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    def do_GET(self):
+        body, status = self.rfile.read(int(self.headers["content-length"] or 0)), 200
+        if not self.headers["host"].startswith("bucket.") or "bucket" in self.path: status = 403
+        elif body and objects.setdefault(self.path, body) != body: status = 409
+        elif body: time.sleep(0.02)
+        self.wfile.write(b'HTTP/1.1 %d -\r\nETag: "1"\r\nContent-Length: 0\r\n\r\n' % status)
+    do_PUT = do_DELETE = do_GET
+http.server.ThreadingHTTPServer.request_queue_size = 64
+http.server.ThreadingHTTPServer(("127.0.0.1", {port}), Handler).serve_forever()"#
+    );
+    fs::write(folder.path().join("server.py"), server).unwrap();
+    let url = format!("s3://127.0.0.1:{port}/bucket?addressing=virtual");
+    let output = plimsoll(
+        &folder,
+        &["fuzz", &url, "--start=exec python3 server.py", "--promise=create", "--for=2s"],
+    );
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(text.contains("races: the time was over") && !text.contains("only 0 of"), "{output:?}");
 }

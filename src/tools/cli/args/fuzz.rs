@@ -1,6 +1,7 @@
 //! Arguments of `plimsoll fuzz`.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum as _, ValueHint};
@@ -8,7 +9,7 @@ use clap::{Args, ValueEnum as _, ValueHint};
 use super::LocationArgs;
 use super::values::parse_path;
 use crate::stores::config::parse_duration;
-use crate::tools::fuzz::faults::Fault;
+use crate::tools::fuzz::faults::{Fault, Network};
 use crate::tools::fuzz::{Mode, Program, Promise};
 
 /// Longest run: a year.
@@ -21,7 +22,7 @@ pub struct FuzzArgs {
     /// consul://, etcd://, memcached://, nats:// or redis://HOST:PORT;
     /// postgres://USER@HOST:PORT/DATABASE; sqlite:PATH; or exec:COMMAND for a driver of your own
     pub target: String,
-    /// Time to run, such as 90s or 10m; by default, until each promise has enough evidence, up to 60s
+    /// Time to run, such as 90s or 10m; by default, until each promise has enough evidence
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_run_time)]
     pub duration: Option<Duration>,
     /// Test only these promises, separated by commas
@@ -58,8 +59,21 @@ pub struct FuzzArgs {
     /// killed and paused. May be given several times
     #[arg(long = "start", value_name = "COMMAND")]
     pub start_commands: Vec<String>,
+    /// Start this many servers in a network of their own, and test partitions and power failures too.
+    /// In --start, {index} is the server's number from 1, {host} its address, and {hosts} all
+    /// addresses with commas. The target names no host: etcd:// or etcd://{host}:2379
+    #[arg(long, value_name = "N", requires = "start_commands", value_parser = clap::value_parser!(u8).range(1..=9))]
+    pub servers: Option<u8>,
+    /// The network of these servers, once this process has entered it.
+    #[arg(skip)]
+    pub network: Option<Arc<Network>>,
+    /// Run this shell command once, when all started servers listen. {hosts} is their addresses,
+    /// and {endpoints} the same with their ports
+    #[arg(long = "setup", value_name = "COMMAND", requires = "start_commands")]
+    pub setup_command: Option<String>,
     /// Faults, separated by commas: delay, cut, drop-answer, late-request, overload, eviction, kill,
-    /// pause; or none. By default, all that are possible
+    /// pause, power, partition; or none, or all that are possible. The default is all, but power
+    /// and partition only with --servers
     #[arg(long, value_name = "LIST", value_parser = parse_faults)]
     pub faults: Option<FaultList>,
     /// Run only this program, again and again, such as 'put a if-absent; get a | delete a'
@@ -90,25 +104,31 @@ impl FuzzArgs {
         let is_limited = self.duration.is_some()
             || self.program.is_some()
             || self.mode.is_some()
-            || self.faults.is_some();
+            || matches!(self.faults, Some(FaultList::Named(_)));
         self.require || !is_limited
     }
 }
 
 /// The value of `--faults`.
 #[derive(Clone, Debug)]
-pub struct FaultList(pub Vec<Fault>);
+pub enum FaultList {
+    All,
+    Named(Vec<Fault>),
+}
 
 fn parse_faults(text: &str) -> Result<FaultList, String> {
-    if text.trim() == "none" {
-        return Ok(FaultList(Vec::new()));
+    match text.trim() {
+        "all" => return Ok(FaultList::All),
+        "none" => return Ok(FaultList::Named(Vec::new())),
+        _ => {}
     }
     let faults = text.split(',').map(|name| Fault::from_str(name.trim(), true));
     let hint = |_| {
-        "write none, or some of delay,cut,drop-answer,late-request,overload,eviction,kill,pause"
+        "write none, all, or some of delay,cut,drop-answer,late-request,overload,eviction,kill,\
+         pause,power,partition"
             .to_owned()
     };
-    faults.collect::<Result<_, _>>().map(FaultList).map_err(hint)
+    faults.collect::<Result<_, _>>().map(FaultList::Named).map_err(hint)
 }
 
 fn parse_run_time(text: &str) -> Result<Duration, String> {
@@ -124,6 +144,8 @@ Examples:
   plimsoll fuzz app:cache
   plimsoll fuzz redis://127.0.0.1:6379 --for 60s
   plimsoll fuzz etcd:// --start 'etcd --data-dir {dir}'
+  plimsoll fuzz 'sqlite:{dir}/test.db?synchronous=off' --faults power
+  plimsoll fuzz etcd:// --servers 3 --start './etcd.sh {index} {host} {hosts} {dir}'
   plimsoll fuzz s3://127.0.0.1:9000/test --not-promised conditional-delete --report bugs.md
   plimsoll fuzz exec:./my-driver
 

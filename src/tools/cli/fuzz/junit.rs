@@ -8,6 +8,10 @@ pub enum JunitResult {
     Passed {
         details: String,
     },
+    /// A limited run has no evidence.
+    Skipped {
+        details: String,
+    },
     /// The store gave a wrong answer.
     Failure {
         message: String,
@@ -29,6 +33,9 @@ pub fn write_junit(args: &FuzzArgs, result: JunitResult, seconds: f64) -> Result
     let (failures, errors, body) = match result {
         JunitResult::Passed { details } => {
             (0, 0, format!("<system-out>{}</system-out>", xml_text(&details)))
+        }
+        JunitResult::Skipped { details } => {
+            (0, 0, element("skipped", "no evidence".to_owned(), details))
         }
         JunitResult::Failure { message, details } => (1, 0, element("failure", message, details)),
         JunitResult::Error { message, details } => (0, 1, element("error", message, details)),

@@ -6,6 +6,7 @@ use crate::core::types::quote::visible;
 use crate::tools::cli::args::FuzzArgs;
 use crate::tools::fuzz::Failure;
 use crate::tools::fuzz::drivers::without_secrets;
+use crate::tools::fuzz::faults::Fault;
 
 /// Writes the file that `--report` names, if any.
 pub fn write_markdown(args: &FuzzArgs, text: impl FnOnce() -> String) -> Result<()> {
@@ -21,30 +22,68 @@ pub fn about_error(message: &str) -> String {
 pub fn about_run(report: &Report) -> String {
     let target = without_secrets(&report.args.target);
     let server = report.server.unwrap_or(&target);
-    let mut page = format!("# Test of {}: {}\n\n", inline(server), report.verdict());
-    page += "`plimsoll fuzz` sends requests to a key-value store from several clients, and checks the \
+    let failures = &report.evidence.failures;
+    let finding = match (failures.first(), report.why_undecided()) {
+        (Some(first), _) => first.contradiction.sentence.clone(),
+        (None, Some(reason)) => format!("undecided: {reason}"),
+        (None, None) => report.verdict().to_owned(),
+    };
+    let mut page = format!("# {}: {}\n", inline(server), inline(&finding));
+    for failure in failures {
+        page += &about_failure(report, failure);
+    }
+    if let Some(error) = &report.evidence.error {
+        page += &format!("\n## The test has ended early\n\n{}", block(error));
+        page += &about_logs(&report.evidence.server_logs);
+    }
+
+    page += "\n## The test\n\n\
+             `plimsoll fuzz` sends requests to a key-value store from several clients, and checks the \
              answers against common promises. It sends each request once, without retries. A violation \
              is a bug only if the store's documentation makes that promise.\n\n";
-
-    let mut set_up = vec![format!("target: {target}")];
-    set_up.push(format!("server: {}", report.server.unwrap_or("does not name its version")));
-    set_up.extend(report.args.endpoints.iter().map(|endpoint| format!("endpoint: {endpoint}")));
-    let starts = (1..).zip(&report.args.start_commands);
-    set_up.extend(starts.map(|(number, command)| format!("start of server {number}: {command}")));
-    if set_up.iter().any(|line| line.contains("{dir}")) {
-        set_up.push("{dir} is an empty folder, which the server keeps across restarts".to_owned());
-    }
-    page += &block(&set_up.join("\n"));
-
+    page += &block(&set_up(report).join("\n"));
     page += "\n| promise | verdict | evidence |\n|---|---|---|\n";
     for finding in &report.findings {
         let (promise, verdict) = (finding.promise.sentence(), finding.verdict);
         page += &format!("| {promise} | {verdict} | {} |\n", inline(&finding.text));
     }
-    for failure in &report.evidence.failures {
-        page += &about_failure(report, failure);
-    }
     page
+}
+
+fn set_up(report: &Report) -> Vec<String> {
+    let FuzzArgs { target, endpoints, start_commands, servers, setup_command, .. } = report.args;
+    let mut lines = vec![
+        format!("tested by: Plimsoll {}", env!("CARGO_PKG_VERSION")),
+        format!("target: {}", without_secrets(target)),
+        format!("server: {}", report.server.unwrap_or("does not name its version")),
+    ];
+    lines.extend(endpoints.iter().map(|endpoint| format!("endpoint: {endpoint}")));
+    for (number, command) in (1..).zip(start_commands) {
+        lines.push(match servers {
+            Some(count @ 2..) if start_commands.len() == 1 => {
+                format!("start of {count} servers: {command}")
+            }
+            _ => format!("start of server {number}: {command}"),
+        });
+    }
+    lines.extend(setup_command.iter().map(|command| format!("set-up: {command}")));
+    if servers.is_some() {
+        lines.push(
+            "server {index} has the address {host} = 10.77.{index}.2; {hosts} lists all".to_owned(),
+        );
+    }
+    if lines.iter().any(|line| line.contains("{dir}")) {
+        lines.push("{dir} is an empty folder, which the server keeps across restarts".to_owned());
+    }
+    lines
+}
+
+fn about_logs(logs: &[String]) -> String {
+    let section = |(number, log): (u32, &String)| {
+        let log = if log.is_empty() { "(none)" } else { log };
+        format!("\n### End of the output of server {number}\n\n{}", block(log))
+    };
+    (1..).zip(logs).map(section).collect()
 }
 
 fn about_failure(report: &Report, failure: &Failure) -> String {
@@ -52,13 +91,14 @@ fn about_failure(report: &Report, failure: &Failure) -> String {
     let mut text = format!("\n## Violated: {promise}\n\n**Promise:** {}\n\n", promise.sentence());
     text += &format!("**What happened:** {}.\n\n", inline(&failure.contradiction.sentence));
     text += &format!("**How often:** {}.\n\n", inline(&report.evidence.finding(promise).text));
+    if failure.faults == [Fault::Power] {
+        text += "The power failure is imitated: after a kill, each file gets the content of its last sync, \
+                 or of the moment before the first of these writes.\n\n";
+    }
     text += "### Requests and responses\n\nTimes are seconds since the start of the test. A line with `>` \
              was sent, and one with `<` was received.\n\n";
     text += &block(&timeline(failure));
-    for (number, log) in (1..).zip(&failure.server_logs) {
-        let log = if log.is_empty() { "(none)" } else { log };
-        text += &format!("\n### End of the output of server {number}\n\n{}", block(log));
-    }
+    text += &about_logs(&failure.server_logs);
     text + &format!("\n### How to repeat it\n\n{}", block(&report.repeat_command(failure)))
 }
 
@@ -68,7 +108,7 @@ fn timeline(failure: &Failure) -> String {
     let mut entries = Vec::new();
     for (number, call) in (1..).zip(&failure.contradiction.calls) {
         let (from, to) = (seconds(call.sent_us), seconds(call.answered_us));
-        let mut entry = format!("{from} to {to}, call {number}, client {}: ", call.client);
+        let mut entry = format!("{from} to {to}, call {number}, {}: ", call.sender());
         entry += &match call.transcript.as_str() {
             "" => format!("{} -> {}", call.request, call.result),
             _ => call.summary(),

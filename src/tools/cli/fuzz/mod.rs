@@ -7,6 +7,7 @@ mod junit;
 mod markdown;
 mod page;
 mod report;
+mod servers;
 mod setup;
 
 use std::io::IsTerminal as _;
@@ -22,6 +23,7 @@ use super::output;
 use super::signals::StopSignal;
 use crate::core::types::error::{Error, Result};
 use crate::tools::fuzz::drivers::without_secrets;
+use crate::tools::fuzz::faults::Network;
 use crate::tools::fuzz::{Options, Promise, Promises, Run};
 use junit::write_junit_error;
 use markdown::{about_error, about_run, write_markdown};
@@ -31,6 +33,18 @@ use setup::Setup;
 
 const PROGRESS_INTERVAL_ON_TERMINAL: Duration = Duration::from_secs(2);
 const PROGRESS_INTERVAL_IN_LOGS: Duration = Duration::from_secs(30);
+
+/// Moves this process into a new network, if `--servers` asks for one.
+pub(super) fn enter_network(args: &mut FuzzArgs) -> Result<(), Exit> {
+    let Some(count) = args.servers else { return Ok(()) };
+    let network = Network::enter(count.into()).map_err(|error| {
+        let message = format!("--servers: {error}");
+        _ = write_error_files(args, &message);
+        failed_to_test(args, &message)
+    })?;
+    args.network = Some(Arc::new(network));
+    Ok(())
+}
 
 pub async fn fuzz(args: FuzzArgs) -> Exit {
     // Write the files first, so that a run that is killed leaves no earlier result.
@@ -94,7 +108,7 @@ async fn run(args: &FuzzArgs, setup: &mut Setup) -> Result<Exit> {
     };
 
     let may_keys_remain = result.is_err() || run.totals.has_leftover_keys.load(Ordering::Relaxed);
-    if may_keys_remain && args.start_commands.is_empty() {
+    if may_keys_remain && !setup.has_own_data() {
         output::warning(&format!(
             "keys that start with {} may remain in the store",
             run.key_prefix
@@ -107,6 +121,7 @@ async fn run(args: &FuzzArgs, setup: &mut Setup) -> Result<Exit> {
     };
     if let Some(error) = &evidence.error {
         output::warning(&format!("the run has ended early: {error}"));
+        print_server_logs(&evidence.server_logs);
     }
     let report = Report {
         args,
@@ -128,14 +143,28 @@ async fn run(args: &FuzzArgs, setup: &mut Setup) -> Result<Exit> {
     }
 }
 
+fn print_server_logs(logs: &[String]) {
+    for (number, log) in (1..).zip(logs).filter(|(_, log)| !log.is_empty()) {
+        output::progress(&format!("end of the output of server {number}:\n{log}"));
+    }
+}
+
 async fn print_progress(run: &Run) -> std::convert::Infallible {
     let is_terminal = std::io::stderr().is_terminal();
     let period =
         if is_terminal { PROGRESS_INTERVAL_ON_TERMINAL } else { PROGRESS_INTERVAL_IN_LOGS };
     let started = Instant::now();
     let mut ticks = interval_at(started + period, period);
+    let mut steps = run.totals.progress.subscribe();
     loop {
-        ticks.tick().await;
+        tokio::select! {
+            _ = ticks.tick() => {}
+            _ = steps.changed() => {
+                output::progress(&format!("{:.0} s: {}", started.elapsed().as_secs_f64(), *steps.borrow()));
+                ticks.reset();
+                continue;
+            }
+        }
         let seconds = started.elapsed().as_secs_f64();
         let programs = run.totals.programs.load(Ordering::Relaxed);
         let faults = run.totals.faults.load(Ordering::Relaxed);

@@ -30,8 +30,9 @@ fn draw(report: &Report, failure: &Failure) -> Page {
     let Failure { promise, contradiction, .. } = failure;
     let seconds = |time_us: u64| format!("{:.6} s", time_us as f64 / 1e6);
     let describe = |call: &Call| {
-        let Call { id, client, request, outcome, .. } = call;
-        contradiction.shorten(&format!("call {id} of client {client}: {request} -> {outcome}"))
+        let Call { id, request, outcome, .. } = call;
+        let sender = contradiction.calls[*id as usize - 1].sender();
+        contradiction.shorten(&format!("call {id} of {sender}: {request} -> {outcome}"))
     };
     let (calls, guilty) = contradiction.all_and_guilty_calls();
     let mut why = Contradiction::of_calls(&guilty, describe, seconds);

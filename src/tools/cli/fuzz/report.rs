@@ -13,7 +13,9 @@ use crate::tools::cli::args::FuzzArgs;
 use crate::tools::cli::output::say;
 use crate::tools::fuzz::drivers::{is_secret_name, without_secrets};
 use crate::tools::fuzz::faults::Fault;
-use crate::tools::fuzz::{Evidence, Failure, Finding, Mode, Obstacle, Promise, Totals, lock};
+use crate::tools::fuzz::{
+    Evidence, Failure, Finding, Mode, Obstacle, Promise, Promises, Totals, lock,
+};
 
 pub struct Report<'a> {
     pub args: &'a FuzzArgs,
@@ -48,14 +50,22 @@ impl Report<'_> {
     pub fn verdict(&self) -> &'static str {
         match self.why_undecided() {
             _ if !self.evidence.failures.is_empty() => "failed",
-            Some(_) => "undecided",
-            None => "passed",
+            None if self.has_evidence() => "passed",
+            _ => "undecided",
         }
     }
 
+    /// Returns false if no promise holds, and no program has passed. A limited run still exits with 0.
+    fn has_evidence(&self) -> bool {
+        count(&self.totals.programs) > 0
+            || self.findings.iter().any(|it| it.verdict != Finding::NOT_TESTED)
+    }
+
     /// Returns the reason why the run has tested too little to pass, if it has.
-    fn why_undecided(&self) -> Option<String> {
-        if let Some(untested) = self.totals.answers.untested_kind() {
+    pub fn why_undecided(&self) -> Option<String> {
+        if let Some(error) = &self.evidence.error {
+            return error.lines().next().map(str::to_owned);
+        } else if let Some(untested) = self.totals.answers.untested_kind() {
             return Some(untested);
         }
         let has_programs = self.evidence.finding(Promise::Programs).obstacle.is_none();
@@ -67,10 +77,14 @@ impl Report<'_> {
                 format!("{all}: {next}")
             }));
         }
-        let missing = self.findings.iter().filter(|finding| finding.is_missing());
+        // An outage occurs only on request, so its verdict is what the user waits for.
+        let is_required = |it: &Finding| {
+            self.args.requires_all_promises()
+                || Promises::OUTAGES.has(it.promise) && it.obstacle.is_none()
+        };
+        let missing = self.findings.iter().filter(|it| it.is_missing() && is_required(it));
         let missing: Vec<_> = missing.map(|it| format!("{} ({})", it.promise, it.text)).collect();
-        (self.args.requires_all_promises() && !missing.is_empty())
-            .then(|| format!("not tested: {}", missing.join(", ")))
+        (!missing.is_empty()).then(|| format!("not tested: {}", missing.join(", ")))
     }
 
     /// Returns the names of the promises that the store makes, and that have no verdict.
@@ -110,6 +124,7 @@ impl Report<'_> {
         }
         lines.push(String::new());
         lines.extend(self.server.map(|server| format!("server: {server}")));
+        lines.push(format!("tested by: Plimsoll {}", env!("CARGO_PKG_VERSION")));
         lines.push(format!("operations: {}", self.operations.join(", ")));
         let Totals { programs, calls, unknown_outcomes, faults, undecided, .. } = self.totals;
         if count(undecided) > 0 {
@@ -123,13 +138,16 @@ impl Report<'_> {
             names if names.is_empty() => names,
             names => format!("; not tested: {names}"),
         };
+        let work = match (count(programs), self.seconds()) {
+            (0, seconds) => format!("{seconds:.1} s"),
+            (count, seconds) => format!(
+                "{count} programs in {seconds:.1} s ({} per second)",
+                self.programs_per_second()
+            ),
+        };
         lines.push(format!(
-            "{}: {} programs in {:.1} s ({} per second), {} calls, {} faults, {} unknown outcomes, \
-             seed {}{not_tested}",
+            "{}: {work}, {} calls, {} faults, {} unknown outcomes, seed {}{not_tested}",
             self.verdict(),
-            count(programs),
-            self.seconds(),
-            self.programs_per_second(),
             count(calls),
             count(faults),
             count(unknown_outcomes),
@@ -152,6 +170,8 @@ impl Report<'_> {
                 secret_name.map_or_else(|| header.clone(), |name| format!("{name}: PASSWORD"));
             command += &format!(" --header {}", word(&header));
         }
+        command.extend(self.args.servers.map(|count| format!(" --servers {count}")));
+        command.extend(self.args.setup_command.iter().map(|it| format!(" --setup {}", word(it))));
         for start_command in &self.args.start_commands {
             command += &format!(" --start {}", word(start_command));
         }
@@ -164,7 +184,7 @@ impl Report<'_> {
         match failure.frequency {
             Some(_) => format!("{command} --program {}", word(&failure.program.to_string())),
             // Reads and versions are also checked after a kill, but only the workload for durability kills.
-            None if failure.faults.is_empty() || failure.promise == Promise::Durability => {
+            None if failure.faults != [Fault::Kill] || failure.promise == Promise::Durability => {
                 let mode = if self.args.mode == Some(Mode::One) { " --mode one" } else { "" };
                 format!("{command}{mode} --promise {}", failure.promise)
             }
@@ -202,6 +222,9 @@ impl Report<'_> {
             "seed": self.seed,
             "operations": self.operations,
             "server": self.server,
+            "reads": self.evidence.reads,
+            "plimsoll": env!("CARGO_PKG_VERSION"),
+            "error": self.evidence.error,
             "promises": self.findings.iter().map(finding_json).collect::<serde_json::Map<_, _>>(),
             "not_tested": self.not_tested(),
             "failure": failures.first(),
@@ -216,7 +239,8 @@ impl Report<'_> {
                 JunitResult::Failure { message: failure.contradiction.sentence.clone(), details }
             }
             (None, Some(message)) => JunitResult::Error { message, details },
-            (None, None) => JunitResult::Passed { details },
+            (None, None) if self.has_evidence() => JunitResult::Passed { details },
+            (None, None) => JunitResult::Skipped { details },
         }
     }
 }

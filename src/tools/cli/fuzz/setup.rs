@@ -6,8 +6,9 @@ use clap::ValueEnum as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::servers::{self, expand_endpoint, expand_target};
 use crate::adapters::transport::Secret;
-use crate::core::types::error::{Error, Result};
+use crate::core::types::error::{Error, ErrorKind, Result};
 use crate::core::types::keyspace::Keyspace;
 use crate::network::client::ClientOptions;
 use crate::stores::config::CLIENT_PORT;
@@ -17,7 +18,7 @@ use crate::tools::cli::args::{FaultList, FuzzArgs};
 use crate::tools::cli::open_store::OpenStore;
 use crate::tools::cli::{output, secret_file};
 use crate::tools::fuzz::drivers::{PlimsollDriver, Target};
-use crate::tools::fuzz::faults::{Fault, Injector, Proxy, Server};
+use crate::tools::fuzz::faults::{Disk, Fault, Folder, Injector, Place, Proxy, has_placeholder};
 use crate::tools::fuzz::{CONNECT_TIMEOUT, Driver, Mode, wait_until_available};
 
 /// An open store, with its servers and proxies.
@@ -34,10 +35,16 @@ impl Setup {
     pub async fn open(args: &FuzzArgs) -> Result<Self> {
         let foreign = foreign_target(args)?;
         let mut addresses = server_addresses(args, foreign.as_ref())?;
+        servers::check(args, &addresses)?;
         let cluster = if foreign.is_some() { None } else { cluster_options(args, &addresses)? };
         let secret = cluster.as_ref().map(|cluster| cluster.secret.clone());
-        let kinds = choose_faults(args, &addresses, cluster.is_some())?;
-        let mut faults = Injector { kinds, cluster, ..Injector::default() };
+        let has_folder = foreign.as_ref().is_some_and(Target::has_folder);
+        let kinds = choose_faults(args, &addresses, cluster.is_some(), has_folder)?;
+        let folder = has_folder.then(|| Folder::new(kinds.contains(&Fault::Power))).transpose()?;
+        let place = Place { folder, network: args.network.clone(), server: None };
+        let endpoints = addresses.iter().map(|address| address.as_str().into()).collect();
+        let mut faults =
+            Injector { kinds, cluster, endpoints, place: place.clone(), ..Injector::default() };
         let is_starting = !args.start_commands.is_empty();
         // The client of a cluster needs only one of its nodes, but each other endpoint has clients.
         let group_size = if foreign.is_some() { 1 } else { addresses.len().max(1) };
@@ -45,9 +52,7 @@ impl Setup {
             check_addresses(group, is_starting).await?;
         }
 
-        for command in &args.start_commands {
-            faults.servers.push(Server::start(command)?);
-        }
+        servers::start(args, &mut faults).await.inspect_err(|error| show_logs(error, &faults))?;
         if faults.kinds.iter().any(|fault| fault.needs_proxy()) {
             for address in &mut addresses {
                 let cannot_start = |error| Error::unavailable(format!("no proxy: {error}"));
@@ -57,10 +62,11 @@ impl Setup {
             }
         }
 
-        let (driver, own_store) =
-            faults.while_servers_run(open_driver(args, foreign, addresses)).await?;
+        let opened = faults.while_servers_run(open_driver(args, foreign, &place, addresses)).await;
+        let (driver, own_store) = opened.inspect_err(|error| show_logs(error, &faults))?;
         let mut setup = Self { driver, faults, server: None, own_store };
         if let Err(error) = setup.check_store(args).await {
+            show_logs(&error, &setup.faults);
             setup.close().await;
             return Err(error);
         }
@@ -69,7 +75,7 @@ impl Setup {
 
     async fn check_store(&mut self, args: &FuzzArgs) -> Result<()> {
         if !self.driver.capabilities().is_linearizable() {
-            if args.faults.as_ref().is_some_and(|FaultList(faults)| !faults.is_empty()) {
+            if matches!(&args.faults, Some(FaultList::Named(faults)) if !faults.is_empty()) {
                 return Err(Error::invalid(
                     "--faults: an eventually consistent store is tested without faults",
                 ));
@@ -81,10 +87,14 @@ impl Setup {
         Ok(())
     }
 
+    /// Returns true if the run has started the store, whose data then usually ends with the run.
+    pub fn has_own_data(&self) -> bool {
+        !self.faults.servers.is_empty() || self.faults.place.folder.is_some()
+    }
+
     pub async fn close(self) {
-        // The data of a server that the run has started is usually removed with it.
         if let Ok(Err(error)) = timeout(3 * CONNECT_TIMEOUT, self.driver.close()).await
-            && self.faults.servers.is_empty()
+            && !self.has_own_data()
         {
             output::warning(error.message());
         }
@@ -94,9 +104,18 @@ impl Setup {
     }
 }
 
+/// Shows the output of servers that run but do not answer.
+fn show_logs(error: &Error, faults: &Injector) {
+    if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout) {
+        super::print_server_logs(&faults.server_logs());
+    }
+}
+
 /// Returns the target with its endpoints and headers, or None for a store of Plimsoll.
 fn foreign_target(args: &FuzzArgs) -> Result<Option<Target>> {
-    let Some(mut target) = Target::parse(&args.target)? else {
+    let Some(mut target) =
+        Target::parse(&expand_target(args), args.servers.is_some(), output::warning)?
+    else {
         if !args.endpoints.is_empty() || !args.headers.is_empty() {
             return Err(Error::invalid(
                 "--endpoint and --header are for other stores; name Plimsoll's nodes with --cluster",
@@ -104,7 +123,9 @@ fn foreign_target(args: &FuzzArgs) -> Result<Option<Target>> {
         }
         return Ok(None);
     };
-    args.endpoints.iter().try_for_each(|endpoint| target.add_endpoint(endpoint))?;
+    for endpoint in args.endpoints.iter().flat_map(|text| expand_endpoint(args, text)) {
+        target.add_endpoint(&endpoint)?;
+    }
     args.headers.iter().try_for_each(|header| target.add_header(header))?;
     Ok(Some(target))
 }
@@ -112,6 +133,7 @@ fn foreign_target(args: &FuzzArgs) -> Result<Option<Target>> {
 async fn open_driver(
     args: &FuzzArgs,
     foreign: Option<Target>,
+    place: &Place,
     addresses: Vec<String>,
 ) -> Result<(Arc<dyn Driver>, Option<OpenStore>)> {
     if let Some(mut target) = foreign {
@@ -119,7 +141,7 @@ async fn open_driver(
             endpoint.address = address;
         }
         let is_starting = !args.start_commands.is_empty();
-        return Ok((target.open(is_starting, output::warning).await?, None));
+        return Ok((target.open(place, is_starting, output::warning).await?, None));
     }
     let opened = OpenStore::open_at(&args.location, &addresses, &args.target).await?;
     let mut driver = PlimsollDriver::new(opened.store.clone())?;
@@ -136,8 +158,9 @@ fn server_addresses(args: &FuzzArgs, foreign: Option<&Target>) -> Result<Vec<Str
     if let Some(target) = foreign {
         return Ok(target.endpoints.0.iter().map(|endpoint| endpoint.name.clone()).collect());
     }
-    let with_port = |address: &String| Ok(HostAddress::parse(address, CLIENT_PORT)?.to_string());
-    args.location.cluster.addresses().iter().map(with_port).collect()
+    let with_port = |address: String| Ok(HostAddress::parse(&address, CLIENT_PORT)?.to_string());
+    let addresses = args.location.cluster.addresses();
+    addresses.iter().flat_map(|text| expand_endpoint(args, text)).map(with_port).collect()
 }
 
 /// Returns the options for a client of the nodes that `--cluster` names, or None without nodes.
@@ -151,31 +174,64 @@ fn cluster_options(args: &FuzzArgs, addresses: &[String]) -> Result<Option<Clien
 }
 
 /// Returns the faults to inject. Fails if the user has asked for one that is not possible.
-fn choose_faults(args: &FuzzArgs, addresses: &[String], is_cluster: bool) -> Result<Vec<Fault>> {
-    let obstacle = |fault: &Fault| {
-        if fault.needs_cluster() && !is_cluster {
-            Some("needs a Plimsoll cluster; name its nodes with --cluster")
-        } else if fault.needs_proxy() && addresses.is_empty() {
-            Some("needs a server; name one with a URL, --endpoint or --cluster")
-        } else if fault.needs_own_server() && args.start_commands.is_empty() {
-            Some("needs a server that --start has started")
-        } else {
-            None
+fn choose_faults(
+    args: &FuzzArgs,
+    addresses: &[String],
+    is_cluster: bool,
+    has_folder: bool,
+) -> Result<Vec<Fault>> {
+    let have_folders = match &args.start_commands[..] {
+        [] => has_folder,
+        commands => commands.iter().any(|command| has_placeholder(command, "{dir}")),
+    };
+    let obstacle = |fault: Fault| {
+        let need = match fault {
+            _ if fault.needs_cluster() && !is_cluster => {
+                "a Plimsoll cluster; name its nodes with --cluster"
+            }
+            _ if fault.needs_proxy() && addresses.is_empty() => {
+                "a server; name one with a URL, --endpoint or --cluster"
+            }
+            _ if fault.needs_own_server() && args.start_commands.is_empty() => {
+                "a server that --start has started"
+            }
+            Fault::Partition if args.servers < Some(2) => "several servers; add --servers 3",
+            Fault::Power if !have_folders => {
+                "the store's data in {dir}: write that in --start, in exec:COMMAND, or as sqlite:{dir}/test.db"
+            }
+            Fault::Power => &format!("seccomp, as of Linux 5.7: {}", Disk::probe().err()?),
+            _ => return None,
+        };
+        Some(format!("{fault} needs {need}"))
+    };
+
+    let mut kinds = Vec::new();
+    if let Some(FaultList::Named(requested)) = &args.faults {
+        if let Some(obstacle) = requested.iter().copied().find_map(obstacle) {
+            return Err(Error::invalid(format!("--faults: {obstacle}")));
+        } else if args.mode == Some(Mode::One) && requested.iter().any(|it| *it != Fault::Power) {
+            return Err(Error::invalid("--faults: --mode one has no faults; use --mode many"));
         }
-    };
-    let Some(FaultList(requested)) = &args.faults else {
-        let all_faults = Fault::value_variants().iter().copied();
-        return Ok(all_faults.filter(|fault| obstacle(fault).is_none()).collect());
-    };
-    for fault in requested {
-        if let Some(obstacle) = obstacle(fault) {
-            return Err(Error::invalid(format!("--faults: {fault} {obstacle}")));
+        return Ok(requested.clone());
+    }
+    let has_outages = args.faults.is_some() || args.servers.is_some();
+    for &fault in Fault::value_variants() {
+        let is_named = args.promises.iter().any(|it| Fault::outage_for(*it) == Some(fault));
+        if fault.is_outage() && !has_outages && !is_named {
+            continue;
+        }
+        match obstacle(fault) {
+            None => kinds.push(fault),
+            Some(obstacle) if is_named => {
+                return Err(Error::invalid(format!("--promise: the fault {obstacle}")));
+            }
+            Some(obstacle) if fault == Fault::Power => {
+                output::warning(&format!("the fault {obstacle}"))
+            }
+            Some(_) => {}
         }
     }
-    if args.mode == Some(Mode::One) && !requested.is_empty() {
-        return Err(Error::invalid("--faults: --mode one has no faults; use --mode many"));
-    }
-    Ok(requested.clone())
+    Ok(kinds)
 }
 
 /// Checks that a server listens, or with `is_starting`, that no other server has taken an address.

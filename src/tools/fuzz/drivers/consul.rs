@@ -1,7 +1,7 @@
 //! Driver for the key-value store of Consul. It has all operations but TTLs.
 //!
 //! The version of a key is its `ModifyIndex`. Every write is a transaction, because only these
-//! return it. Reads ask for the mode `consistent`.
+//! return it.
 
 use async_trait::async_trait;
 use base64::Engine as _;
@@ -10,6 +10,7 @@ use hyper::{Method, StatusCode};
 use serde_json::{Value as Json, json};
 
 use super::http::{HttpConnection, Server, header, status_error};
+use super::url::Url;
 use super::wire::parse_value;
 use crate::core::check::history::{Request, ReturnValue};
 use crate::core::types::entry::{Condition, Entry, Key, Operation, OperationResult};
@@ -22,6 +23,27 @@ use crate::tools::fuzz::promise::Promise;
 
 pub struct Consul {
     pub server: Server,
+    pub reads: Reads,
+}
+
+/// A consistency mode of Consul.
+#[derive(Clone, Copy)]
+pub struct Reads {
+    query: &'static str,
+    name: &'static str,
+}
+
+impl Reads {
+    pub fn of(url: &Url) -> Result<Self> {
+        let is_set = |name| url.flag(name).map(|flag| flag == Some(true));
+        let (query, name) = match (url.flag("consistent")?, is_set("default")?, is_set("stale")?) {
+            (None | Some(true), false, false) => ("consistent", "reads in the mode consistent"),
+            (None | Some(false), false, true) => ("stale", "reads in the mode stale"),
+            (None | Some(false), _, false) => ("", "reads in the mode default"),
+            _ => return Err(Error::invalid("name only one of consistent, default and stale")),
+        };
+        Ok(Self { query, name })
+    }
 }
 
 #[async_trait]
@@ -33,7 +55,11 @@ impl Driver for Consul {
     }
 
     async fn connect(&self, client: usize) -> Result<Box<dyn Connection>> {
-        Ok(Box::new(ConsulConnection(self.server.connection(client))))
+        Ok(Box::new(ConsulConnection(self.server.connection(client), self.reads)))
+    }
+
+    fn reads(&self) -> Option<&'static str> {
+        Some(self.reads.name)
     }
 
     async fn server_version(&self) -> Option<String> {
@@ -45,19 +71,20 @@ impl Driver for Consul {
     }
 }
 
-struct ConsulConnection(HttpConnection);
+struct ConsulConnection(HttpConnection, Reads);
 
 #[async_trait]
 impl Connection for ConsulConnection {
     async fn execute(&mut self, request: &Request) -> Result<ReturnValue> {
+        let mode = self.1.query;
         match request {
             Request::Get(key) | Request::Entry(key) | Request::Has(key) => {
-                let entry = self.read(&format!("/v1/kv/{key}?consistent")).await?.pop();
+                let entry = self.read(&format!("/v1/kv/{key}?{mode}")).await?.pop();
                 entry.map(entry_answer).ok_or_else(|| Error::absent(key.as_str()))
             }
             Request::List(query) => {
                 let prefix = String::from_utf8_lossy(&query.prefix);
-                let mut entries = self.read(&format!("/v1/kv/{prefix}?consistent&recurse")).await?;
+                let mut entries = self.read(&format!("/v1/kv/{prefix}?recurse&{mode}")).await?;
                 // Consul has no pages.
                 entries.retain(|entry| entry.key.as_str().as_bytes() > &query.after[..]);
                 let has_more = entries.len() > query.items_max();

@@ -107,6 +107,7 @@ impl Objects {
             warn(
                 "a new entry has no strong ETag, which If-Match needs, so only If-None-Match is tested",
             );
+            store.why_lacking = "it needs a strong ETag, or an operation that the driver lacks";
             store.promises =
                 store.promises.without(Promises::CONDITIONS).and_if(true, &[Promise::Create]);
         }

@@ -26,13 +26,15 @@ const EXPIRY: Expiry = Expiry::in_real_time(2_000, 2_000);
 
 pub struct Etcd {
     server: Server,
+    /// True if each member answers reads from its own data.
+    is_serializable: bool,
     /// The greatest Raft term in any answer. A new leader gives each lease its whole TTL again.
     term: Arc<AtomicU64>,
 }
 
 impl Etcd {
-    pub fn new(server: Server) -> Self {
-        Self { server, term: Arc::default() }
+    pub fn new(server: Server, is_serializable: bool) -> Self {
+        Self { server, is_serializable, term: Arc::default() }
     }
 }
 
@@ -47,6 +49,7 @@ impl Driver for Etcd {
     async fn connect(&self, client: usize) -> Result<Box<dyn Connection>> {
         Ok(Box::new(EtcdConnection {
             http: self.server.connection(client),
+            is_serializable: self.is_serializable,
             term: Arc::clone(&self.term),
         }))
     }
@@ -58,6 +61,10 @@ impl Driver for Etcd {
         Some(format!("etcd {}", versions["etcdserver"].as_str()?))
     }
 
+    fn reads(&self) -> Option<&'static str> {
+        Some(if self.is_serializable { "serializable reads" } else { "linearizable reads" })
+    }
+
     fn leader_changes(&self) -> u64 {
         self.term.load(Ordering::Relaxed)
     }
@@ -65,6 +72,7 @@ impl Driver for Etcd {
 
 struct EtcdConnection {
     http: HttpConnection,
+    is_serializable: bool,
     term: Arc<AtomicU64>,
 }
 
@@ -89,7 +97,8 @@ impl Connection for EtcdConnection {
 
 impl EtcdConnection {
     async fn get(&mut self, key: &Key) -> Result<ReturnValue> {
-        let answer = self.post("/v3/kv/range", &json!({ "key": encode(key.as_str()) })).await?;
+        let range = json!({ "key": encode(key.as_str()), "serializable": self.is_serializable });
+        let answer = self.post("/v3/kv/range", &range).await?;
         let entry = entries_in(&answer)?.pop().ok_or_else(|| Error::absent(key.as_str()))?;
         Ok(entry_answer(entry))
     }
@@ -101,6 +110,7 @@ impl EtcdConnection {
             "key": encode(first_key),
             "range_end": encode(end_key),
             "limit": query.items_max(),
+            "serializable": self.is_serializable,
         });
         let answer = self.post("/v3/kv/range", &range).await?;
         Ok(page_answer(entries_in(&answer)?, answer["more"] == true))

@@ -2,37 +2,25 @@
 //!
 //! Each client has a process of its own. `docs/drivers.md` describes the protocol.
 
-use std::process::Stdio;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use serde_json::{Value as Json, json};
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::process::{Child, ChildStdin, ChildStdout, Command};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::exec_messages::Codec;
+use super::process::{Process, Program};
 use super::version_names::VersionNames;
-use super::wire::{Endpoint, Endpoints, Transcript};
+use super::wire::{Endpoint, Endpoints};
 use crate::core::check::history::{Request, ReturnValue};
 use crate::core::types::entry::Key;
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::TTL_MS_MAX;
 use crate::tools::fuzz::driver::{
-    CALL_TIMEOUT, Capabilities, Connection, Driver, Expiry, START_TIMEOUT, unavailable, within,
-    without_effect,
+    CALL_TIMEOUT, Capabilities, Connection, Driver, Expiry, START_TIMEOUT, within,
 };
-use crate::tools::fuzz::process_group::{Signal, shell_command, signal_group};
 use crate::tools::fuzz::promise::Promise;
-use crate::tools::fuzz::totals::lock;
-
-const LINE_BYTES_MAX: u64 = 64 << 10;
-/// Number of different errors that a run shows as they occur.
-const SHOWN_ERRORS_MAX: usize = 5;
-/// A process that answers only errors, for this many requests and this long, is started again.
-/// It may not reconnect by itself after a restart of its server.
-const ERRORS_BEFORE_RESTART: (u32, Duration) = (10, Duration::from_secs(1));
 
 const FLAGS: [&str; 10] = [
     "conditions",
@@ -56,20 +44,39 @@ pub struct Exec {
 }
 
 struct Shared {
-    command: String,
+    program: Arc<Program>,
     endpoints: Endpoints,
     versions: VersionNames,
-    shown_errors: Mutex<Vec<String>>,
-    warn: fn(&str),
+}
+
+impl Shared {
+    /// Starts the process of a client, and returns it with its answer to `hello`.
+    ///
+    /// Beside its server, it reaches only what the server reaches, and no proxy.
+    async fn start(&self, client: usize, is_beside_server: bool) -> Result<(Process, Json)> {
+        let mut variables = vec![("PLIMSOLL_CLIENT", client.to_string())];
+        if !self.endpoints.0.is_empty() {
+            let endpoint = self.endpoints.of_client(client);
+            // A program may connect at its start, and exit if the server is down.
+            Endpoint::at(&endpoint.name).connect().await?;
+            let address =
+                |it: &Endpoint| if is_beside_server { &it.name } else { &it.address }.clone();
+            let all: Vec<_> = self.endpoints.0.iter().map(address).collect();
+            variables.push(("PLIMSOLL_ENDPOINT", address(endpoint)));
+            variables.push(("PLIMSOLL_ENDPOINTS", all.join(",")));
+        }
+        self.program
+            .start(variables, is_beside_server.then(|| client % self.endpoints.count()))
+            .await
+    }
 }
 
 impl Exec {
     /// Starts the program once, and asks which operations it has.
-    pub async fn open(command: String, endpoints: Endpoints, warn: fn(&str)) -> Result<Self> {
-        let (versions, shown_errors) = Default::default();
-        let shared = Arc::new(Shared { command, endpoints, versions, shown_errors, warn });
+    pub async fn open(program: Arc<Program>, endpoints: Endpoints) -> Result<Self> {
+        let shared = Arc::new(Shared { program, endpoints, versions: VersionNames::default() });
         let (_, greeting) =
-            timeout(START_TIMEOUT, Process::start(&shared, 0)).await.map_err(|_| {
+            timeout(START_TIMEOUT, shared.start(0, false)).await.map_err(|_| {
                 Error::invalid("the driver does not answer; flush its output after each line")
             })??;
         check_greeting(&greeting)?;
@@ -77,11 +84,24 @@ impl Exec {
         Ok(Self { shared, greeting, capabilities })
     }
 
+    async fn open_connection(
+        &self,
+        client: usize,
+        is_beside_server: bool,
+    ) -> Result<Box<dyn Connection>> {
+        let (process, _) = self.shared.start(client, is_beside_server).await?;
+        Ok(Box::new(ExecConnection {
+            process,
+            shared: Arc::clone(&self.shared),
+            store: self.capabilities,
+        }))
+    }
+
     async fn set_up_or_tear_down(&self, op: &str) -> Result<()> {
         if self.greeting["setup"] != true {
             return Ok(());
         }
-        let (mut process, _) = Process::start(&self.shared, 0).await?;
+        let (mut process, _) = self.shared.start(0, false).await?;
         process.send(&json!({ "op": op })).await.map(drop)
     }
 }
@@ -126,6 +146,7 @@ fn capabilities(greeting: &Json, endpoints: usize) -> Capabilities {
             .and_if(flag("transactions", false), &[Transactions])
             .and_if(flag("list", false), &[Lists])
             .and_if(flag("fencing", false), &[Fencing]),
+        why_lacking: Capabilities::STORE_LACKS,
         deletes,
         reports_deletes: !flag("blind_deletes", false),
         parallel_programs: 2,
@@ -144,9 +165,11 @@ impl Driver for Exec {
     }
 
     async fn connect(&self, client: usize) -> Result<Box<dyn Connection>> {
-        let (mut process, _) = Process::start(&self.shared, client).await?;
-        process.transcript.take();
-        Ok(Box::new(ExecConnection { process, store: self.capabilities }))
+        self.open_connection(client, false).await
+    }
+
+    async fn connect_beside_server(&self, client: usize) -> Result<Box<dyn Connection>> {
+        self.open_connection(client, true).await
     }
 
     async fn prepare(&self) -> Result<()> {
@@ -168,14 +191,14 @@ impl Driver for Exec {
 
 struct ExecConnection {
     process: Process,
+    shared: Arc<Shared>,
     store: Capabilities,
 }
 
 #[async_trait]
 impl Connection for ExecConnection {
     async fn execute(&mut self, request: &Request) -> Result<ReturnValue> {
-        let shared = Arc::clone(&self.process.shared);
-        let codec = Codec { versions: &shared.versions, store: &self.store };
+        let codec = Codec { versions: &self.shared.versions, store: &self.store };
         let answer = self.process.send(&codec.request_json(request)?).await?;
         codec.parse_answer(request, &answer).unwrap_or_else(|| {
             Err(Error::invalid(format!("the driver's answer {answer} does not fit `{request}`")))
@@ -187,100 +210,6 @@ impl Connection for ExecConnection {
     }
 
     fn is_reusable(&self) -> bool {
-        let (count, time) = ERRORS_BEFORE_RESTART;
-        let is_stuck = self
-            .process
-            .errors
-            .is_some_and(|(errors, since)| errors >= count && since.elapsed() >= time);
-        !self.process.owes_answer && !is_stuck
-    }
-}
-
-struct Process {
-    shared: Arc<Shared>,
-    requests: ChildStdin,
-    answers: BufReader<ChildStdout>,
-    shell: Child,
-    transcript: Transcript,
-    owes_answer: bool,
-    /// Number of errors since the last other answer, and the time of the first.
-    errors: Option<(u32, Instant)>,
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        if let Some(shell_id) = self.shell.id() {
-            signal_group(shell_id, Signal::Kill);
-        }
-    }
-}
-
-impl Process {
-    /// Starts the program of a client, and returns its answer to `hello`.
-    async fn start(shared: &Arc<Shared>, client: usize) -> Result<(Self, Json)> {
-        let mut shell = Command::from(shell_command(&shared.command));
-        shell.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        shell.env("PLIMSOLL_CLIENT", client.to_string());
-        if !shared.endpoints.0.is_empty() {
-            // A program may connect at its start, and exit if the server is down.
-            let Endpoint { name, address } = shared.endpoints.of_client(client);
-            Endpoint { name: name.clone(), address: name.clone() }.connect().await?;
-            let all: Vec<_> = shared.endpoints.0.iter().map(|it| it.address.as_str()).collect();
-            shell.env("PLIMSOLL_ENDPOINT", address).env("PLIMSOLL_ENDPOINTS", all.join(","));
-        }
-        let mut child = shell.spawn().map_err(unavailable)?;
-        let mut process = Self {
-            shared: Arc::clone(shared),
-            requests: child.stdin.take().expect("the input is a pipe"),
-            answers: BufReader::new(child.stdout.take().expect("the output is a pipe")),
-            shell: child,
-            transcript: Transcript::default(),
-            owes_answer: false,
-            errors: None,
-        };
-        // The greeting waits for the program to start, which may take longer than a request.
-        let greeting = process.send(&json!({ "op": "hello" })).await?;
-        Ok((process, greeting))
-    }
-
-    async fn send(&mut self, request: &Json) -> Result<Json> {
-        let has_ended =
-            || Error::invalid(format!("the driver ended instead of answering {request}"));
-        let line = format!("{request}\n");
-        self.transcript.sent(&line);
-        self.owes_answer = true;
-        self.requests.write_all(line.as_bytes()).await.map_err(|_| has_ended())?;
-
-        let mut line = Vec::new();
-        let mut limited = (&mut self.answers).take(LINE_BYTES_MAX);
-        if limited.read_until(b'\n', &mut line).await.map_err(unavailable)? == 0 {
-            return Err(has_ended());
-        }
-        self.owes_answer = false;
-        let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line);
-        self.transcript.received(line);
-        let answer = serde_json::from_slice(line).ok().filter(Json::is_object).ok_or_else(|| {
-            let line: String = String::from_utf8_lossy(line).trim().chars().take(200).collect();
-            Error::invalid(format!(
-                "the driver printed {line:?}, which is no JSON object; print logs to standard error"
-            ))
-        })?;
-        let Some(message) = answer.get("error").filter(|message| !message.is_null()) else {
-            self.errors = None;
-            return Ok(answer);
-        };
-
-        self.errors.get_or_insert((0, Instant::now())).0 += 1;
-        let message = format!("the driver reports {message}");
-        let mut shown = lock(&self.shared.shown_errors);
-        if shown.len() < SHOWN_ERRORS_MAX && !shown.contains(&message) {
-            (self.shared.warn)(&message);
-            shown.push(message.clone());
-        }
-        Err(if answer["outcome"] == "none" {
-            without_effect(message)
-        } else {
-            unavailable(message)
-        })
+        self.process.is_reusable()
     }
 }

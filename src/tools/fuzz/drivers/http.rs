@@ -18,7 +18,7 @@ use tokio_rustls::TlsConnector;
 use super::url::{is_secret_name, without_secrets};
 use super::wire::{ANSWER_BYTES_MAX, Endpoint, Endpoints, Transcript};
 use crate::core::types::error::{Error, Result};
-use crate::tools::fuzz::driver::{unavailable, without_effect};
+use crate::tools::fuzz::driver::{lost_race, unavailable, without_effect};
 
 /// The endpoints of a store, and what all requests to them share.
 #[derive(Clone)]
@@ -173,9 +173,8 @@ pub fn status_error(response: &Response<Bytes>) -> Error {
     match response.status() {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Error::permission_denied(text),
         // The server has refused to wait for a rival, or for its turn.
-        StatusCode::CONFLICT | StatusCode::LOCKED | StatusCode::TOO_MANY_REQUESTS => {
-            without_effect(text)
-        }
+        StatusCode::CONFLICT | StatusCode::LOCKED => lost_race(text),
+        StatusCode::TOO_MANY_REQUESTS => without_effect(text),
         StatusCode::NOT_IMPLEMENTED => {
             without_effect(format!("{text}; if it lacks this operation, use --not-promised"))
         }

@@ -13,9 +13,11 @@ mod http;
 mod memcached;
 mod nats;
 mod plimsoll;
+mod process;
 mod redis;
 mod s3;
 mod sql_table;
+pub mod sqlite;
 mod url;
 mod version_names;
 mod wire;
@@ -26,17 +28,22 @@ use hyper::HeaderMap;
 use tokio::time::{Instant, sleep};
 
 use super::driver::{CONNECT_TIMEOUT, Driver, RETRY_PAUSE, START_TIMEOUT, is_fatal, within};
+use super::faults::{Place, fill_in, has_placeholder};
+use super::process_group::shell_command;
 use crate::core::types::error::{Error, Result};
+use crate::core::types::quote::shell_path;
 pub use plimsoll::PlimsollDriver;
-use url::Url;
+use url::{Url, warn_of_unknown};
 pub use url::{is_secret_name, without_secrets};
 pub use wire::{Endpoint, Endpoints};
 
 /// A store of another system, as the user has named it.
 #[derive(Clone)]
 enum ForeignStore {
-    Consul,
-    Etcd,
+    Consul(consul::Reads),
+    Etcd {
+        is_serializable: bool,
+    },
     /// Shell command of the user's own driver.
     Exec(String),
     Http(Url),
@@ -45,8 +52,7 @@ enum ForeignStore {
     Postgres(Box<tokio_postgres::Config>),
     Redis(Url),
     S3(s3::Bucket),
-    /// Path of the database file.
-    Sqlite(String),
+    Sqlite(sqlite::Database),
 }
 
 /// A foreign store, and its endpoints if it is a server.
@@ -60,7 +66,9 @@ pub struct Target {
 
 impl Target {
     /// Parses a URL, `sqlite:PATH` or `exec:COMMAND`. Returns None for the name of a Plimsoll store.
-    pub fn parse(text: &str) -> Result<Option<Self>> {
+    ///
+    /// `is_local` says that the hosts are on this machine, whatever their addresses.
+    pub fn parse(text: &str, is_local: bool, warn: fn(&str)) -> Result<Option<Self>> {
         let new = |store, endpoints, default_port| {
             Ok(Some(Self { store, endpoints, default_port, headers: HeaderMap::new() }))
         };
@@ -74,13 +82,11 @@ impl Target {
             }
             "exec" => return local(ForeignStore::Exec(rest.to_owned())),
             "sqlite" => {
-                return local(ForeignStore::Sqlite(
-                    rest.strip_prefix("//").unwrap_or(rest).to_owned(),
-                ));
+                return local(ForeignStore::Sqlite(sqlite::Database::parse(rest, warn)?));
             }
             _ if !rest.starts_with("//") => return Ok(None),
             "s3" => {
-                let (bucket, endpoints, default_port) = s3::Bucket::parse(text)?;
+                let (bucket, endpoints, default_port) = s3::Bucket::parse(text, is_local)?;
                 return new(ForeignStore::S3(bucket), endpoints, Some(default_port));
             }
             "consul" => 8500,
@@ -101,9 +107,21 @@ impl Target {
 
         let url = Url::parse(text)?;
         let endpoints = url.endpoints(default_port)?;
+        let knows = |names| warn_of_unknown(&url.query, names, warn);
+        match scheme {
+            "consul" => knows(&["consistent", "default", "stale"]),
+            "etcd" => knows(&["serializable"]),
+            "memcached" => knows(&[]),
+            "nats" => knows(&["direct"]),
+            "redis" => knows(&["sentinel"]),
+            // An HTTP server gets the parameters, and PostgreSQL's library rejects unknown ones.
+            _ => {}
+        }
         let store = match scheme {
-            "consul" => ForeignStore::Consul,
-            "etcd" => ForeignStore::Etcd,
+            "consul" => ForeignStore::Consul(consul::Reads::of(&url)?),
+            "etcd" => {
+                ForeignStore::Etcd { is_serializable: url.flag("serializable")? == Some(true) }
+            }
             "http" | "https" => ForeignStore::Http(url),
             "memcached" => ForeignStore::Memcached,
             "nats" => ForeignStore::Nats(url),
@@ -113,6 +131,12 @@ impl Target {
             }
         };
         new(store, endpoints, Some(default_port))
+    }
+
+    /// Returns true if the processes of the driver keep data in `{dir}`.
+    pub fn has_folder(&self) -> bool {
+        matches!(&self.store, ForeignStore::Exec(text) | ForeignStore::Sqlite(sqlite::Database { path: text, .. })
+            if has_placeholder(text, "{dir}"))
     }
 
     /// Adds an endpoint of the same store.
@@ -128,7 +152,7 @@ impl Target {
     /// Adds a header, given as `NAME: VALUE`, to each request.
     pub fn add_header(&mut self, text: &str) -> Result<()> {
         use ForeignStore::{Consul, Etcd, Http, S3};
-        if !matches!(self.store, Consul | Etcd | Http(_) | S3(_)) {
+        if !matches!(self.store, Consul(_) | Etcd { .. } | Http(_) | S3(_)) {
             return Err(Error::invalid("--header: this target does not use HTTP"));
         }
         let parse = |(name, value): (&str, &str)| {
@@ -147,13 +171,18 @@ impl Target {
     /// Opens the driver. If `is_starting`, the server gets some time to accept connections.
     ///
     /// The driver passes the problems that the user should see at once to `warn`.
-    pub async fn open(&self, is_starting: bool, warn: fn(&str)) -> Result<Arc<dyn Driver>> {
+    pub async fn open(
+        &self,
+        place: &Place,
+        is_starting: bool,
+        warn: fn(&str),
+    ) -> Result<Arc<dyn Driver>> {
         let deadline = Instant::now() + START_TIMEOUT;
         // A server that starts may lose a request, which must leave time for another attempt.
         let is_repeated = is_starting && !matches!(self.store, ForeignStore::Exec(_));
         let time_limit = if is_repeated { CONNECT_TIMEOUT } else { 2 * START_TIMEOUT };
         loop {
-            match within(time_limit, self.open_once(warn)).await {
+            match within(time_limit, self.open_once(place, warn)).await {
                 Err(error) if is_starting && !is_fatal(&error) && Instant::now() < deadline => {
                     sleep(RETRY_PAUSE).await;
                 }
@@ -162,15 +191,20 @@ impl Target {
         }
     }
 
-    async fn open_once(&self, warn: fn(&str)) -> Result<Arc<dyn Driver>> {
+    async fn open_once(&self, place: &Place, warn: fn(&str)) -> Result<Arc<dyn Driver>> {
         let endpoints = self.endpoints.clone();
         let http =
             |uses_tls| http::Server::new(self.endpoints.clone(), uses_tls, self.headers.clone());
+        let folder = place.folder.as_ref().map(|folder| folder.path.clone()).unwrap_or_default();
         Ok(match self.store.clone() {
-            ForeignStore::Consul => Arc::new(consul::Consul { server: http(false)? }),
-            ForeignStore::Etcd => Arc::new(etcd::Etcd::new(http(false)?)),
+            ForeignStore::Consul(reads) => Arc::new(consul::Consul { server: http(false)?, reads }),
+            ForeignStore::Etcd { is_serializable } => {
+                Arc::new(etcd::Etcd::new(http(false)?, is_serializable))
+            }
             ForeignStore::Exec(command) => {
-                Arc::new(exec::Exec::open(command, endpoints, warn).await?)
+                let command = fill_in(&command, "{dir}", &shell_path(&folder));
+                let program = process::Program::new(move || shell_command(&command), place, warn);
+                Arc::new(exec::Exec::open(program, endpoints).await?)
             }
             ForeignStore::Http(url) => {
                 Arc::new(etags::Objects::at_url(http(url.scheme == "https")?, &url, warn).await?)
@@ -180,11 +214,13 @@ impl Target {
             ForeignStore::Postgres(config) => {
                 Arc::new(sql_table::SqlTable::in_postgres(endpoints, config).await?)
             }
-            ForeignStore::Redis(url) => Arc::new(redis::Redis { endpoints, url }),
+            ForeignStore::Redis(url) => Arc::new(redis::Redis::new(endpoints, url)),
             ForeignStore::S3(bucket) => {
                 Arc::new(etags::Objects::in_bucket(http(bucket.uses_tls)?, bucket))
             }
-            ForeignStore::Sqlite(path) => Arc::new(sql_table::SqlTable::in_sqlite(path).await?),
+            ForeignStore::Sqlite(database) => {
+                Arc::new(sql_table::SqlTable::in_sqlite(database.program(&folder, place)?).await?)
+            }
         })
     }
 }

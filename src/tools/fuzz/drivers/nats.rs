@@ -16,8 +16,8 @@ use crate::core::check::history::{PutRequest, Request, ReturnValue};
 use crate::core::types::entry::{Condition, Key};
 use crate::core::types::error::{Error, Result};
 use crate::tools::fuzz::driver::{
-    CONNECT_TIMEOUT, Capabilities, Connection, Driver, condition_failed, entry_answer, new_entry,
-    unavailable, unsupported, value_number, version_number, within, without_effect,
+    CONNECT_TIMEOUT, Capabilities, Connection, Driver, condition_failed, entry_answer, lost_race,
+    new_entry, unavailable, unsupported, value_number, version_number, within, without_effect,
 };
 use crate::tools::fuzz::promise::Promise;
 
@@ -34,7 +34,9 @@ pub struct Nats {
     url: Url,
     bucket: String,
     is_created_by_run: AtomicBool,
-    /// True if the bucket lets any replica answer reads, as the official clients then do.
+    /// The parameter `direct`. Without it, the bucket decides, as it does for the official clients.
+    wants_direct: Option<bool>,
+    /// True if any replica may answer a read.
     reads_directly: AtomicBool,
 }
 
@@ -53,6 +55,7 @@ impl Nats {
         };
         Ok(Self {
             endpoints,
+            wants_direct: url.flag("direct")?,
             url,
             bucket,
             is_created_by_run: false.into(),
@@ -115,14 +118,31 @@ impl Driver for Nats {
                 "max_msgs_per_subject": 1,
                 "discard": "new",
                 "storage": "file",
+                "allow_direct": self.wants_direct == Some(true),
                 "num_replicas": self.endpoints.count().min(REPLICAS_MAX),
             });
             let subject = format!("$JS.API.STREAM.CREATE.KV_{bucket}");
             self.is_created_by_run.store(true, Ordering::Relaxed);
             stream = connection.ask(&subject, "", &settings.to_string()).await?;
         }
-        self.reads_directly.store(stream["config"]["allow_direct"] == true, Ordering::Relaxed);
-        stream.get("error").map_or(Ok(()), |error| Err(api_error(error)))
+        if let Some(error) = stream.get("error") {
+            return Err(api_error(error));
+        }
+        let allows_direct = stream["config"]["allow_direct"] == true;
+        if self.wants_direct == Some(true) && !allows_direct {
+            return Err(Error::invalid(format!("direct: the bucket {bucket} lacks allow_direct")));
+        }
+        // A bucket of this run gets direct reads only on request.
+        let default = allows_direct && !self.is_created_by_run.load(Ordering::Relaxed);
+        self.reads_directly.store(self.wants_direct.unwrap_or(default), Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn reads(&self) -> Option<&'static str> {
+        Some(match self.reads_directly.load(Ordering::Relaxed) {
+            true => "direct reads from any replica",
+            false => "reads from the leader",
+        })
     }
 
     async fn server_version(&self) -> Option<String> {
@@ -319,5 +339,5 @@ impl NatsConnection {
 
 fn api_error(error: &Json) -> Error {
     let text = format!("NATS replied {error}");
-    if error["err_code"] == WRITE_UNDER_WAY { without_effect(text) } else { unavailable(text) }
+    if error["err_code"] == WRITE_UNDER_WAY { lost_race(text) } else { unavailable(text) }
 }

@@ -108,6 +108,7 @@ impl Driver for PlimsollDriver {
                 )
                 .and_if(transact, &[Promise::Transactions])
                 .and_if(list, &[Promise::Lists]),
+            why_lacking: Capabilities::STORE_LACKS,
             rejects_foreign_versions: conditional_put,
             parallel_programs,
             ..Capabilities::CONDITIONS_ONLY
@@ -129,6 +130,15 @@ impl Driver for PlimsollDriver {
             connection.store = watch::Sender::new(self.store());
             connection.replace_shared_client();
         }
+        Ok(Box::new(connection))
+    }
+
+    async fn connect_beside_server(&self, client: usize) -> Result<Box<dyn Connection>> {
+        let mut connection = Self { store: watch::Sender::new(self.store()), ..self.clone() };
+        if let Some((ClientOptions { addresses, .. }, _)) = &mut connection.remote {
+            *addresses = vec![addresses[client % addresses.len()].clone()];
+        }
+        connection.replace_shared_client();
         Ok(Box::new(connection))
     }
 

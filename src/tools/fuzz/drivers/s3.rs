@@ -15,11 +15,12 @@ use aws_sigv4::http_request::{
 };
 use aws_sigv4::sign::v4::SigningParams;
 use bytes::Bytes;
+use hyper::header::HOST;
 use hyper::{Method, Request, Response, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 use super::http::{HttpConnection, status_error};
-use super::url::{Url, decode};
+use super::url::{Url, decode, parameters};
 use super::wire::Endpoints;
 use crate::core::types::entry::{Key, ListQuery};
 use crate::core::types::error::{Error, Result};
@@ -35,6 +36,8 @@ pub struct Bucket {
     pub name: String,
     /// Start of the names of all objects: empty, or with a slash at its end.
     folder: String,
+    /// True if requests name the bucket in their host, and not in their path.
+    is_in_host: bool,
     pub uses_tls: bool,
     region: String,
     credentials: Option<Credentials>,
@@ -52,39 +55,42 @@ fn encode(text: impl AsRef<[u8]>) -> String {
 
 impl Bucket {
     /// Returns the bucket that a URL names, its endpoints, and their default port.
-    pub fn parse(text: &str) -> Result<(Self, Endpoints, u16)> {
+    pub fn parse(text: &str, is_local: bool) -> Result<(Self, Endpoints, u16)> {
         let mut url = Url::parse(text)?;
-        let endpoint_url = variable(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
-        let is_host = url.hosts.contains(':') || !url.path.is_empty() && url.hosts.contains('.');
-        let mut uses_tls = None;
-        if let Some(endpoint_url) = endpoint_url.filter(|_| !is_host) {
-            let endpoint = Url::parse(&endpoint_url)?;
-            url.path = format!("{}/{}", url.hosts, url.path);
-            (url.hosts, uses_tls) = (endpoint.hosts, Some(endpoint.scheme != "http"));
-        } else if !is_host && url.hosts != "localhost" {
-            return Err(Error::invalid(format!("s3://: no server; {HOW_TO_NAME}")));
-        }
-        let mut region = variable(&["AWS_REGION", "AWS_DEFAULT_REGION"]);
-        for parameter in url.query.split('&').filter(|parameter| !parameter.is_empty()) {
-            match parameter.split_once('=') {
-                Some(("tls", value @ ("true" | "false"))) => uses_tls = Some(value == "true"),
-                Some(("region", value)) => region = Some(decode(value)),
+        let mut uses_tls = insert_endpoint(&mut url)?;
+        let host = url.endpoints(0)?.0[0].host().to_owned();
+        let (bucket_in_host, region_in_host) = parts_of_host(&host, url.path.is_empty());
+        let mut region = region_in_host.or_else(|| variable(&["AWS_REGION", "AWS_DEFAULT_REGION"]));
+        let mut is_in_host = false;
+        for parameter in parameters(&url.query) {
+            match parameter {
+                ("tls", value @ ("true" | "false")) => uses_tls = Some(value == "true"),
+                ("region", value) if !value.is_empty() => region = Some(decode(value)),
+                ("addressing", value @ ("virtual" | "path")) => is_in_host = value == "virtual",
                 _ => {
                     return Err(Error::invalid(
-                        "s3://: the options are tls=true, tls=false and region=NAME",
+                        "s3://: the options are tls=true, tls=false, region=NAME and addressing=virtual",
                     ));
                 }
             }
         }
-        let is_local = |host: &str| {
-            host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-        };
-        let uses_tls = uses_tls.unwrap_or(!is_local(url.endpoints(0)?.0[0].host()));
+        let address = host.parse::<IpAddr>();
+        let is_loopback = host.rsplit('.').next() == Some("localhost")
+            || address.as_ref().is_ok_and(IpAddr::is_loopback);
+        let uses_tls = uses_tls.unwrap_or(!is_local && !is_loopback);
         let default_port = if uses_tls { 443 } else { 80 };
 
-        let (name, folder) = url.path.split_once('/').unwrap_or((&url.path, ""));
-        if name.is_empty() {
+        let path = url.path.clone();
+        let (mut name, mut folder) = path.split_once('/').unwrap_or((&path, ""));
+        if let Some(bucket) = bucket_in_host {
+            (is_in_host, name, folder) =
+                (true, bucket, if name == bucket { folder } else { &path });
+            // Not every system resolves the names below localhost.
+            url.hosts = url.hosts.replace(&format!("{bucket}.localhost"), "localhost");
+        } else if name.is_empty() {
             return Err(Error::invalid(format!("s3://: no bucket; {HOW_TO_NAME}")));
+        } else if is_in_host && address.is_err() && !is_loopback {
+            url.hosts = format!("{name}.{}", url.hosts.replace(',', &format!(",{name}.")));
         }
         let folder = decode(folder)
             .split('/')
@@ -94,6 +100,7 @@ impl Bucket {
         let bucket = Self {
             name: decode(name),
             folder,
+            is_in_host,
             uses_tls,
             region: region.unwrap_or_else(|| FIRST_REGION.to_owned()),
             credentials: credentials(&url)?,
@@ -103,7 +110,15 @@ impl Bucket {
     }
 
     pub fn path_before_key(&self) -> String {
-        format!("/{}/{}", encode(&self.name), encode(&self.folder).replace("%2F", "/"))
+        format!(
+            "{}/{}",
+            self.path().trim_end_matches('/'),
+            encode(&self.folder).replace("%2F", "/")
+        )
+    }
+
+    fn path(&self) -> String {
+        format!("/{}", encode(if self.is_in_host { "" } else { &self.name }))
     }
 
     /// Signs a request, if there are credentials, and sends it.
@@ -112,6 +127,16 @@ impl Bucket {
         http: &mut HttpConnection,
         mut request: Request<Bytes>,
     ) -> Result<Response<Bytes>> {
+        let label = encode(&self.name) + ".";
+        if let Some(host) = request.headers_mut().get_mut(HOST)
+            && self.is_in_host
+            && !host.as_bytes().starts_with(label.as_bytes())
+        {
+            *host = [label.as_bytes(), host.as_bytes()]
+                .concat()
+                .try_into()
+                .expect("both parts are text");
+        }
         if let Some(credentials) = &self.credentials {
             self.sign(&mut request, credentials)
                 .map_err(|error| Error::invalid(format!("signing: {error}")))?;
@@ -159,7 +184,7 @@ impl Bucket {
         query: &str,
         body: String,
     ) -> Result<Response<Bytes>> {
-        let request = http.request(method, &format!("/{}{query}", encode(&self.name)), body)?;
+        let request = http.request(method, &(self.path() + query), body)?;
         self.send(http, request).await
     }
 
@@ -239,6 +264,40 @@ impl Bucket {
     }
 }
 
+/// Turns `s3://BUCKET` into `s3://HOST/BUCKET`. Returns whether that host uses TLS, if it is known.
+fn insert_endpoint(url: &mut Url) -> Result<Option<bool>> {
+    let Url { hosts: name, path, .. } = &*url;
+    let endpoint = match variable(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]) {
+        _ if name.contains(':') => return Ok(None),
+        Some(text) => Url::parse(&text)?,
+        None if name == "localhost" || name.contains('.') && !path.is_empty() => return Ok(None),
+        None if parts_of_host(name, false).0.is_some() => return Ok(None),
+        None => return Err(Error::invalid(format!("s3://: no server; {HOW_TO_NAME}"))),
+    };
+    if name.contains('.') && !path.is_empty() {
+        return Err(Error::invalid(format!(
+            "s3://: {name} may be a bucket at AWS_ENDPOINT_URL, or another server. Write \
+             s3:///{name}/{path} for the bucket, or s3://{name}:443/{path} for the server"
+        )));
+    }
+    url.path = format!("{name}/{path}").trim_start_matches('/').to_owned();
+    url.hosts = endpoint.hosts;
+    Ok(Some(endpoint.scheme != "http"))
+}
+
+/// Returns the bucket and the region in a host such as `BUCKET.s3.REGION.amazonaws.com`.
+///
+/// Another host starts with a bucket only if the URL has no other place for it.
+fn parts_of_host(host: &str, lacks_path: bool) -> (Option<&str>, Option<String>) {
+    let Some(start) = host.trim_end_matches(".cn").strip_suffix(".amazonaws.com") else {
+        let is_name = lacks_path && host.parse::<IpAddr>().is_err();
+        return (host.split_once('.').map(|(first, _)| first).filter(|_| is_name), None);
+    };
+    let bucket = start.rsplit_once(".s3").map(|(bucket, _)| bucket);
+    let last = start.rsplit('.').next().unwrap_or(start).trim_start_matches("s3-");
+    (bucket, (last.matches('-').count() >= 2).then(|| last.to_owned()))
+}
+
 fn credentials(url: &Url) -> Result<Option<Credentials>> {
     let given = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let (id, secret, token) = match (given(&url.user), given(&url.password)) {
@@ -280,4 +339,38 @@ fn texts_of(response: &Response<Bytes>, name: &str) -> Vec<String> {
 
 pub fn error_code(response: &Response<Bytes>) -> Option<String> {
     response.status().is_client_error().then(|| texts_of(response, "Code").pop())?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bucket_is_found_in_the_host_or_the_path() {
+        for (url, host, path, region) in [
+            (
+                "s3.eu-west-1.amazonaws.com:443/b/f",
+                "s3.eu-west-1.amazonaws.com",
+                "/b/f/",
+                "eu-west-1",
+            ),
+            (
+                "a.b.s3.eu-west-1.amazonaws.com:443/f",
+                "a.b.s3.eu-west-1.amazonaws.com",
+                "/f/",
+                "eu-west-1",
+            ),
+            ("b.s3-us-west-2.amazonaws.com:443", "b.s3-us-west-2.amazonaws.com", "/", "us-west-2"),
+            ("b.s3.amazonaws.com:443?region=r", "b.s3.amazonaws.com", "/", "r"),
+            ("store.test:9/b/f?addressing=virtual&region=r", "b.store.test", "/f/", "r"),
+            ("b.localhost:9?region=r", "localhost", "/", "r"),
+        ] {
+            let (bucket, endpoints, _) =
+                Bucket::parse(&format!("s3://id:secret@{url}"), false).unwrap();
+            assert_eq!(
+                (endpoints.0[0].host(), &*bucket.path_before_key(), &*bucket.region),
+                (host, path, region)
+            );
+        }
+    }
 }

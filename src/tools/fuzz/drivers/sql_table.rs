@@ -2,13 +2,15 @@
 //!
 //! The driver creates the table, and drops it at the end. Each request is one statement.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
-use rusqlite::OptionalExtension as _;
+use serde_json::json;
 use tokio_postgres::NoTls;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 
+use super::process::{Process, Program};
 use super::wire::{Endpoints, Transcript};
 use crate::core::check::history::{Request, ReturnValue};
 use crate::core::types::entry::Condition;
@@ -25,12 +27,12 @@ pub struct SqlTable {
 
 enum Database {
     Postgres { endpoints: Endpoints, config: Box<tokio_postgres::Config> },
-    Sqlite { path: String },
+    Sqlite(Arc<Program>),
 }
 
 enum SqlConnection {
     Postgres(tokio_postgres::Client),
-    Sqlite(Arc<Mutex<rusqlite::Connection>>),
+    Sqlite(Box<Process>),
 }
 
 /// SQL text and its parameters: `$1` is the key, and the numbers follow.
@@ -49,8 +51,8 @@ impl SqlTable {
         Self::create(Database::Postgres { endpoints, config }).await
     }
 
-    pub async fn in_sqlite(path: String) -> Result<Self> {
-        Self::create(Database::Sqlite { path }).await
+    pub async fn in_sqlite(program: Arc<Program>) -> Result<Self> {
+        Self::create(Database::Sqlite(program)).await
     }
 
     async fn create(database: Database) -> Result<Self> {
@@ -66,7 +68,7 @@ impl Driver for SqlTable {
     fn capabilities(&self) -> Capabilities {
         let endpoints = match &self.database {
             Database::Postgres { endpoints, .. } => endpoints.count(),
-            Database::Sqlite { .. } => 1,
+            Database::Sqlite(_) => 1,
         };
         Capabilities { endpoints, ..Capabilities::CONDITIONS_ONLY }
     }
@@ -126,6 +128,10 @@ impl Connection for TableConnection {
     fn take_transcript(&mut self) -> String {
         self.transcript.take()
     }
+
+    fn is_reusable(&self) -> bool {
+        matches!(&self.connection, SqlConnection::Sqlite(process) if process.is_reusable())
+    }
 }
 
 /// Returns a statement whose result is the value that the request reads, writes or deletes.
@@ -166,9 +172,8 @@ impl Database {
                 tokio::spawn(traffic);
                 Ok(SqlConnection::Postgres(client))
             }
-            Self::Sqlite { path } => {
-                let connection = rusqlite::Connection::open(path).map_err(unavailable)?;
-                Ok(SqlConnection::Sqlite(Arc::new(Mutex::new(connection))))
+            Self::Sqlite(program) => {
+                Ok(SqlConnection::Sqlite(Box::new(program.start(Vec::new(), None).await?.0)))
             }
         }
     }
@@ -176,18 +181,17 @@ impl Database {
 
 impl SqlConnection {
     /// Runs a statement, and returns the number in its only row, or None if there is no row.
-    async fn query(&self, statement: Statement) -> Result<Option<i64>> {
+    async fn query(&mut self, statement: Statement) -> Result<Option<i64>> {
         match self {
             Self::Postgres(client) => {
                 query_postgres(client, &statement).await.map_err(from_postgres)
             }
-            Self::Sqlite(connection) => {
-                let connection = Arc::clone(connection);
-                let query = tokio::task::spawn_blocking(move || {
-                    let connection = connection.lock().unwrap_or_else(PoisonError::into_inner);
-                    query_sqlite(&connection, statement)
-                });
-                query.await.map_err(unavailable)?.map_err(unavailable)
+            Self::Sqlite(process) => {
+                let Statement { sql, key, numbers } = statement;
+                process.transcript.take();
+                let answer =
+                    process.send(&json!({ "sql": sql, "key": key, "numbers": numbers })).await?;
+                Ok(answer["value"].as_i64())
             }
         }
     }
@@ -204,17 +208,6 @@ async fn query_postgres(
     rows.first().map(|row| row.try_get(0)).transpose()
 }
 
-fn query_sqlite(
-    connection: &rusqlite::Connection,
-    statement: Statement,
-) -> rusqlite::Result<Option<i64>> {
-    let key = statement.key.map(rusqlite::types::Value::Text);
-    let parameters = key.into_iter().chain(statement.numbers.into_iter().map(Into::into));
-    let mut prepared = connection.prepare(&statement.sql.replace('$', "?"))?;
-    // `query_one` steps to the end of the statement, and so reports a commit that fails.
-    prepared.query_one(rusqlite::params_from_iter(parameters), |row| row.get(0)).optional()
-}
-
 fn from_postgres(error: tokio_postgres::Error) -> Error {
     let Some(server_error) = error.as_db_error() else {
         let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}"));
@@ -223,6 +216,10 @@ fn from_postgres(error: tokio_postgres::Error) -> Error {
     // The classes 28, 3D and 42 mean a wrong login, an unknown database and a denied statement.
     let class = server_error.code().code().get(..2);
     match class {
+        // A standby may not have the table yet.
+        _ if *server_error.code() == SqlState::UNDEFINED_TABLE => {
+            unavailable(server_error.message())
+        }
         Some("28" | "3D" | "42") => Error::invalid(server_error.message()),
         _ => unavailable(server_error.message()),
     }

@@ -46,9 +46,39 @@ impl Url {
         endpoints.collect::<Result<_, _>>().map(Endpoints).map_err(|error| self.invalid(&error))
     }
 
+    /// Returns the value of a parameter that is true, false, or stands alone for true.
+    pub fn flag(&self, name: &str) -> Result<Option<bool>> {
+        match parameter(&self.query, name).map(|value| value.to_ascii_lowercase()).as_deref() {
+            None => Ok(None),
+            Some("" | "true" | "1") => Ok(Some(true)),
+            Some("false" | "0") => Ok(Some(false)),
+            Some(_) => Err(Error::invalid(format!("write {name}=true or {name}=false"))),
+        }
+    }
+
     /// Returns an error that omits the URL, which may contain a password.
     pub fn invalid(&self, problem: &dyn std::fmt::Display) -> Error {
         Error::invalid(format!("{0}://: {problem}; write {0}://HOST:PORT", self.scheme))
+    }
+}
+
+/// Returns the names and the values in a query, still encoded.
+pub fn parameters(query: &str) -> impl Iterator<Item = (&str, &str)> {
+    let parameters = query.split('&').filter(|parameter| !parameter.is_empty());
+    parameters.map(|parameter| parameter.split_once('=').unwrap_or((parameter, "")))
+}
+
+pub fn parameter(query: &str, name: &str) -> Option<String> {
+    parameters(query).filter(|it| it.0 == name).last().map(|(_, value)| decode(value))
+}
+
+/// Warns of each parameter that a driver ignores, because the user expects it to change the test.
+pub fn warn_of_unknown(query: &str, known: &[&str], warn: fn(&str)) {
+    let list = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+    for (name, _) in parameters(query).filter(|(name, _)| !known.contains(name)) {
+        warn(&format!(
+            "the parameter {name:?} is unknown, and has no effect; this target has {list}"
+        ));
     }
 }
 

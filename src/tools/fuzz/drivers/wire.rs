@@ -29,7 +29,12 @@ impl Endpoint {
             Some(port) => port.parse().map_err(|_| "invalid port")?,
             None => default_port.ok_or("no port")?,
         };
-        Ok(Self { name: format!("{host}:{port}"), address: format!("{host}:{port}") })
+        Ok(Self::at(&format!("{host}:{port}")))
+    }
+
+    /// Returns the endpoint at `HOST:PORT`, without a proxy.
+    pub(super) fn at(name: &str) -> Self {
+        Self { name: name.to_owned(), address: name.to_owned() }
     }
 
     /// Returns the host, without the brackets of an IPv6 address.

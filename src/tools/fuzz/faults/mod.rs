@@ -1,14 +1,28 @@
-//! Faults between the clients and their servers, one at a time.
+//! Faults of the servers and their network, one at a time.
 //!
 //! A [`Proxy`] in front of each server disturbs the network. A [`Server`] is a process that the run
 //! has started, and may therefore kill and pause. `cluster` has the faults for Plimsoll's own nodes.
+//! A [`Disk`] can lose power, and a [`Network`] can cut off a server.
 
 mod cluster;
+mod place;
 mod proxy;
 mod server;
 
+cfg_if::cfg_if! {
+    if #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))] {
+        mod linux;
+        pub use linux::{Disk, Network};
+    } else {
+        mod other_systems;
+        pub use other_systems::{Disk, Network};
+    }
+}
+
 use std::fmt;
-use std::sync::atomic::Ordering;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::ValueEnum as _;
@@ -16,9 +30,12 @@ use fastrand::Rng;
 use tokio::time::sleep;
 
 use super::driver::{CALL_TIMEOUT, Driver, wait_until_available};
-use super::totals::Totals;
+use super::process_group::{Signal, signal_group, stop_all_groups};
+use super::promise::{Promise, Promises};
+use super::totals::{Totals, lock};
 use crate::core::types::error::{Error, Result};
 use crate::network::client::ClientOptions;
+pub use place::{Folder, Place, fill_in, has_placeholder};
 pub use proxy::Proxy;
 pub use server::Server;
 
@@ -29,6 +46,8 @@ const NETWORK_FAULT_MS: std::ops::Range<u64> = 100..300;
 const OVERLOAD_TIME: Duration = Duration::from_millis(800);
 /// Time after which a client gives up a call that should outlast a fault.
 const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(12);
+/// Time before a power failure in which no sync returns.
+const STALL_TIME: Duration = Duration::from_millis(100);
 const REPORTED_LOG_LINES: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -49,11 +68,29 @@ pub enum Fault {
     Kill,
     /// SIGSTOP for about a second; needs --start
     Pause,
+    /// All servers are killed, and lose what they have not synced; needs {dir}
+    Power,
+    /// One server can't reach the others; needs --servers
+    Partition,
 }
 
 impl Fault {
     pub const fn needs_proxy(self) -> bool {
-        !matches!(self, Self::Kill | Self::Pause)
+        !matches!(self, Self::Kill | Self::Pause) && !self.is_outage()
+    }
+
+    /// Returns true if the fault has a workload of its own, and occurs only on request.
+    pub const fn is_outage(self) -> bool {
+        matches!(self, Self::Power | Self::Partition)
+    }
+
+    /// Returns the outage that decides a promise, if there is one.
+    pub const fn outage_for(promise: Promise) -> Option<Self> {
+        match promise {
+            Promise::PowerDurability => Some(Self::Power),
+            _ if Promises::OUTAGES.has(promise) => Some(Self::Partition),
+            _ => None,
+        }
     }
 
     pub const fn needs_cluster(self) -> bool {
@@ -72,6 +109,23 @@ impl fmt::Display for Fault {
     }
 }
 
+/// Returns the address of a server in a [`Network`]. The first server has the index 0.
+pub const fn host_of(index: usize) -> Ipv4Addr {
+    Ipv4Addr::new(10, 77, index as u8 + 1, 2)
+}
+
+/// What a power failure has done to one folder.
+pub struct PowerCut {
+    /// Number of syncs since the disk was armed.
+    pub syncs: u64,
+    /// Names of the files that have lost data.
+    pub changed_files: Vec<String>,
+    /// A file of the store that the failure has not reached. Writes may have survived in it.
+    pub outside_file: Option<PathBuf>,
+    /// Reason why a sync may have been missed. Writes may have been lost through that.
+    pub blind_spot: Option<String>,
+}
+
 /// Injects faults into the servers of a run.
 #[derive(Default)]
 pub struct Injector {
@@ -81,11 +135,15 @@ pub struct Injector {
     pub servers: Vec<Server>,
     /// Access to the nodes that bypasses the proxies, if the servers are a Plimsoll cluster.
     pub cluster: Option<ClientOptions>,
+    /// `HOST:PORT` of each endpoint, behind its proxy.
+    pub endpoints: Vec<Arc<str>>,
+    /// The place of the driver's processes, with the network of `--servers`.
+    pub place: Place,
 }
 
 impl Injector {
     /// Returns the end of the output of each server.
-    pub(super) fn server_logs(&self) -> Vec<String> {
+    pub fn server_logs(&self) -> Vec<String> {
         self.servers.iter().map(|server| server.last_lines(REPORTED_LOG_LINES)).collect()
     }
 
@@ -132,6 +190,7 @@ impl Injector {
                 disturb_during(&self.proxies, fault, evict).await?;
             }
             Fault::Kill => return self.kill(false, || {}, driver, totals).await,
+            Fault::Power | Fault::Partition => unreachable!("only workloads have outages"),
             Fault::Pause => {
                 // Some pauses outlast the time limit of a call, whose write then takes effect late.
                 let time = CALL_TIMEOUT.mul_f64(0.3 + rng.f64());
@@ -163,19 +222,78 @@ impl Injector {
             ));
         }
         on_kill();
-        self.servers[victims].iter_mut().try_for_each(Server::kill_and_restart)?;
+        for server in &mut self.servers[victims] {
+            server.kill();
+            server.restart()?;
+        }
         self.end_fault(driver, totals, true).await
     }
 
-    async fn end_fault(
+    fn disks(&self) -> impl Iterator<Item = &Disk> {
+        let places = self.servers.iter().map(|server| &server.place).chain([&self.place]);
+        places.filter_map(|place| place.folder.as_ref()?.disk.as_ref())
+    }
+
+    /// Makes all data durable. From now on, a power failure spares only what the store syncs.
+    pub(super) fn arm_disks(&mut self) -> Result<()> {
+        self.check_servers_run()?;
+        self.disks().try_for_each(Disk::arm).map_err(|error| cannot_inject(Fault::Power, &error))
+    }
+
+    /// Cuts the power of all armed disks, and starts the servers again.
+    pub(super) async fn cut_power(
+        &mut self,
+        on_cut: impl FnOnce(),
+        totals: &Totals,
+    ) -> Result<Vec<PowerCut>> {
+        self.disks().for_each(Disk::stall);
+        totals.record_event("the disk hangs: no further sync returns".to_owned());
+        sleep(STALL_TIME).await;
+        on_cut();
+        self.servers.iter().for_each(Server::freeze);
+        totals.record_event("the power fails: all processes of the store are killed".to_owned());
+
+        // No driver can start while this is locked.
+        let mut drivers = self.place.folder.as_ref().map(|folder| lock(&folder.drivers));
+        let ids = drivers.as_deref_mut().map(std::mem::take).unwrap_or_default();
+        let groups: Vec<_> = ids.into_iter().flat_map(stop_all_groups).collect();
+        groups.into_iter().for_each(|group| _ = signal_group(group, Signal::Kill));
+        self.servers.iter_mut().for_each(Server::kill);
+        let cuts: std::io::Result<Vec<_>> = self.disks().map(Disk::cut).collect();
+        let cuts = cuts.map_err(|error| cannot_inject(Fault::Power, &error))?;
+        for (number, PowerCut { changed_files: files, .. }) in (1..).zip(&cuts) {
+            let names = match files.len() {
+                0 => continue,
+                1..=5 => files.join(", "),
+                count => format!("{} and {} other files", files[..3].join(", "), count - 3),
+            };
+            totals.record_event(format!("disk {number} loses the unsynced data of {names}"));
+        }
+        self.servers.iter_mut().try_for_each(Server::restart)?;
+        Ok(cuts)
+    }
+
+    /// Cuts off one server from the others, or with None, connects all again.
+    pub(super) fn isolate(&self, server: Option<usize>) -> Result<()> {
+        let Some(network) = &self.place.network else { return Ok(()) };
+        network.isolate(server).map_err(|error| cannot_inject(Fault::Partition, &error))
+    }
+
+    /// Ends an outage whose workload was abandoned.
+    pub(super) fn end_outage(&self) {
+        self.disks().for_each(Disk::disarm);
+        _ = self.isolate(None);
+    }
+
+    /// Waits until the store answers again.
+    pub(super) async fn end_fault(
         &mut self,
         driver: &dyn Driver,
         totals: &Totals,
         has_restarted: bool,
     ) -> Result<()> {
         let available = self.while_servers_run(wait_until_available(driver, has_restarted)).await;
-        totals.record_event("the fault is over, and the store answers reads".to_owned());
-        totals.faults.fetch_add(1, Ordering::Relaxed);
+        totals.end_fault("the fault is over, and the store answers reads");
         available
     }
 
@@ -196,9 +314,13 @@ impl Injector {
         }
     }
 
-    fn check_servers_run(&mut self) -> Result<(), Error> {
+    pub(super) fn check_servers_run(&mut self) -> Result<(), Error> {
         self.servers.iter_mut().try_for_each(Server::check_runs)
     }
+}
+
+fn cannot_inject(fault: Fault, error: &std::io::Error) -> Error {
+    Error::unavailable(format!("the fault {fault} is not possible: {error}"))
 }
 
 /// Keeps a fault active in the proxies until `work` has finished.

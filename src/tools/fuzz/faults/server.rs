@@ -1,12 +1,12 @@
 //! A server process that a run has started with a shell command.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use tempfile::TempDir;
-
+use super::place::{Place, fill_in};
 use crate::core::types::error::{Error, Result};
 use crate::core::types::quote::{shell_path, visible};
 use crate::tools::fuzz::process_group::{
@@ -22,31 +22,44 @@ const LOG_TAIL_BYTES: u64 = 16 << 10;
 pub struct Server {
     command: String,
     process: Child,
-    /// Contains the server's output and its data folder.
-    folder: TempDir,
+    pub(super) place: Place,
+    log: PathBuf,
 }
 
 impl Server {
-    /// Starts a command, in which `{dir}` stands for a new, empty folder.
-    pub fn start(command: &str) -> Result<Self> {
+    /// Starts a command, in which `{dir}` stands for the folder of its place.
+    pub fn start(command: &str, place: Place) -> Result<Self> {
         if cfg!(not(unix)) {
             return Err(Error::invalid(
                 "--start: this system has no signals; start the server yourself",
             ));
         }
-        let start = || {
-            let folder = tempfile::Builder::new().prefix("plimsoll-fuzz-").tempdir()?;
-            let data_folder = folder.path().join("data");
-            fs::create_dir(&data_folder)?;
-            let command = command.replace("{dir}", &shell_path(&data_folder));
-            Ok(Self { process: spawn(&command, &folder)?, command, folder })
-        };
-        start().map_err(|error: io::Error| Error::invalid(format!("--start: {error}")))
+        let folder = place.folder.as_ref().expect("a server has a folder");
+        let command = fill_in(command, "{dir}", &shell_path(&folder.path));
+        let log = folder.beside(LOG_FILE);
+        let process = spawn(&command, &place, &log)
+            .map_err(|error| Error::invalid(format!("--start: {error}")))?;
+        Ok(Self { command, process, place, log })
     }
 
-    pub(super) fn kill_and_restart(&mut self) -> Result<()> {
-        self.kill();
-        self.process = spawn(&self.command, &self.folder)
+    /// Waits for the end of a command that is no server. Fails with its output if it has failed.
+    pub async fn finish(mut self) -> Result<()> {
+        loop {
+            match self.process.try_wait() {
+                Ok(Some(status)) if status.success() => return Ok(()),
+                Ok(Some(status)) => {
+                    let last_lines = self.last_lines(SHOWN_LOG_LINES);
+                    return Err(Error::invalid(format!(
+                        "the command has failed ({status}). Its last output:\n{last_lines}"
+                    )));
+                }
+                _ => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        }
+    }
+
+    pub(super) fn restart(&mut self) -> Result<()> {
+        self.process = spawn(&self.command, &self.place, &self.log)
             .map_err(|error| Error::unavailable(format!("--start: {error}")))?;
         Ok(())
     }
@@ -63,16 +76,20 @@ impl Server {
     pub(super) fn check_runs(&mut self) -> Result<()> {
         let Ok(Some(status)) = self.process.try_wait() else { return Ok(()) };
         let last_lines = self.last_lines(SHOWN_LOG_LINES);
+        let fix = if status.success() {
+            "; it must stay in the foreground, and if it has left a daemon, stop that"
+        } else {
+            ""
+        };
         Err(Error::invalid(format!(
-            "--start: the server has ended ({status}); it must stay in the foreground. Its last \
-             output:\n{last_lines}"
+            "--start: the server has ended ({status}){fix}\nIts last output:\n{last_lines}"
         )))
     }
 
     /// Returns the end of what the server has printed, also before its restarts.
     pub(super) fn last_lines(&self, count: usize) -> String {
         let mut log = Vec::new();
-        _ = File::open(self.folder.path().join(LOG_FILE)).and_then(|mut file| {
+        _ = File::open(&self.log).and_then(|mut file| {
             file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(LOG_TAIL_BYTES)))?;
             file.take(LOG_TAIL_BYTES).read_to_end(&mut log)
         });
@@ -86,7 +103,7 @@ impl Server {
         stop_all_groups(self.process.id());
     }
 
-    fn kill(&mut self) {
+    pub(super) fn kill(&mut self) {
         // The id of a shell that has ended may belong to another process, with other children.
         let is_running = matches!(self.process.try_wait(), Ok(None));
         let id = self.process.id();
@@ -111,17 +128,25 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.kill();
+        if let Place { network: Some(network), server: Some(server), .. } = &self.place {
+            network.kill_all(*server);
+        }
     }
 }
 
-fn spawn(command: &str, folder: &TempDir) -> io::Result<Child> {
-    let log = File::options().create(true).append(true).open(folder.path().join(LOG_FILE))?;
-    shell_command(command).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()
+fn spawn(command: &str, place: &Place, log: &Path) -> io::Result<Child> {
+    let log = File::options().create(true).append(true).open(log)?;
+    let mut shell = shell_command(command);
+    shell.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+    place.start(shell, |mut shell| shell.spawn())
 }
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
+    use std::fs;
+
     use super::*;
+    use crate::tools::fuzz::faults::Folder;
 
     /// Returns the state letter of a process: `T` if it is stopped, and `Z` if it has ended.
     fn state(process_id: &str) -> char {
@@ -140,8 +165,10 @@ mod tests {
     #[tokio::test]
     async fn signals_reach_a_child_with_a_process_group_of_its_own() {
         // `timeout` starts a process group.
-        let server = Server::start("timeout 100 sh -c 'echo $$; exec sleep 100' & wait").unwrap();
-        let log = || fs::read_to_string(server.folder.path().join(LOG_FILE)).unwrap();
+        let place = Place { folder: Some(Folder::new(false).unwrap()), ..Place::default() };
+        let server =
+            Server::start("timeout 100 sh -c 'echo $$; exec sleep 100' & wait", place).unwrap();
+        let log = || fs::read_to_string(&server.log).unwrap();
         wait_until(|| log().ends_with('\n')).await;
         let child = log().trim().to_owned();
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use crate::core::check::history::Request;
 use crate::core::types::entry::{Condition, Key, Operation, PutOptions, Ttl, Version};
@@ -38,6 +38,8 @@ pub struct Crowd {
     pub store: Capabilities,
     pub totals: Arc<Totals>,
     pub clients: Vec<Client>,
+    /// Number of endpoints over which the clients are spread.
+    pub endpoints: usize,
     /// The promises that the store makes and has not violated. A round relies only on these, so
     /// that it does not blame its own promise for the violation of another one.
     pub trusted: Promises,
@@ -84,6 +86,15 @@ impl Crowd {
         &mut self,
         script: impl Fn(usize, &[Exchange]) -> Option<Request> + Send + Sync + 'static,
     ) -> Result<Vec<Vec<Exchange>>> {
+        self.together_with_pauses(Duration::ZERO, script).await
+    }
+
+    /// Like [`Self::together`], but each client pauses after each call.
+    pub async fn together_with_pauses(
+        &mut self,
+        pause: Duration,
+        script: impl Fn(usize, &[Exchange]) -> Option<Request> + Send + Sync + 'static,
+    ) -> Result<Vec<Vec<Exchange>>> {
         let count = self.clients.len();
         let shared = Arc::new((script, Barrier::new(count)));
         let mut tasks = JoinSet::new();
@@ -99,6 +110,9 @@ impl Crowd {
                     match client.call(request).await {
                         Ok(call) => calls.push(call),
                         Err(error) => return (turn, client, Err(error)),
+                    }
+                    if !pause.is_zero() {
+                        tokio::time::sleep(pause).await;
                     }
                 }
                 client.is_racing = false;
@@ -125,21 +139,37 @@ impl Crowd {
         Ok((0..total).filter_map(|index| calls[index % count].next()).collect())
     }
 
-    /// Like [`Self::spread`], but repeats each request until a recovering store answers it.
-    pub async fn spread_until_answered(&mut self, requests: Vec<Request>) -> Round<Vec<Exchange>> {
-        let (count, total) = (self.clients.len(), requests.len());
-        let deadline = Instant::now() + START_TIMEOUT;
+    /// Returns the index of the endpoint of the client that has a turn.
+    pub fn endpoint_of(&self, turn: usize) -> usize {
+        self.clients[(self.round + turn) % self.clients.len()].number % self.endpoints
+    }
+
+    /// Returns the reads of each key on all endpoints. Repeats a read until a recovering store answers it.
+    pub async fn read_everywhere(&mut self, keys: &[&Key]) -> Round<Vec<Vec<Exchange>>> {
+        let mut queues = vec![Vec::new(); self.clients.len()];
+        for endpoint in 0..self.endpoints {
+            let turns = (0..queues.len()).filter(|turn| self.endpoint_of(*turn) == endpoint);
+            for (turn, (index, key)) in turns.cycle().zip(keys.iter().enumerate()) {
+                queues[turn].push((index, get(key)));
+            }
+        }
+        let requests = queues.clone();
         let script = move |turn: usize, calls: &[Exchange]| {
-            let is_failing = calls.last().is_some_and(|call| !call.is_answered());
-            let answered = calls.iter().filter(|call| call.is_answered()).count();
-            let request = requests.get(turn + count * answered)?;
-            (!is_failing || Instant::now() < deadline).then(|| request.clone())
+            let first_failure = calls.iter().rev().take_while(|call| !call.is_answered()).last();
+            let failing_us =
+                first_failure.zip(calls.last()).map_or(0, |(a, b)| b.answered_us - a.sent_us);
+            let (_, read) =
+                requests[turn].get(calls.iter().filter(|it| it.is_answered()).count())?;
+            (Duration::from_micros(failing_us) < START_TIMEOUT).then(|| read.clone())
         };
-        let calls = self.together(script).await?;
-        let answered = |calls: Vec<_>| calls.into_iter().filter(Exchange::is_answered);
-        let mut calls: Vec<_> = calls.into_iter().map(answered).collect();
-        let calls: Option<_> = (0..total).map(|index| calls[index % count].next()).collect();
-        calls.ok_or_else(|| self.unanswered())
+        let mut reads = vec![Vec::new(); keys.len()];
+        for (calls, queue) in self.together(script).await?.into_iter().zip(queues) {
+            let mut answered = calls.into_iter().filter(Exchange::is_answered);
+            for (index, _) in queue {
+                reads[index].push(answered.next().ok_or_else(|| self.unanswered())?);
+            }
+        }
+        Ok(reads)
     }
 
     /// Counts a deciding situation in which the store has kept a promise.

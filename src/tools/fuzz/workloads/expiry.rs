@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use super::crowd::{Crowd, Round, Stop, get, put, put_for};
+use super::losses;
 use crate::core::check::history::Request;
 use crate::core::types::entry::{Condition, Key};
 use crate::core::types::limits::TTL_MS_MAX;
@@ -169,19 +170,15 @@ pub async fn hold_locks(crowd: &mut Crowd, time_left: Duration) -> Round {
     let locks = keys.iter().map(|key| put_for(key, 1, create, LONG_TTL_MS)).collect();
     let locks = crowd.spread(locks).await?;
     let_pass(&*crowd.driver, hold_ms).await;
-    let reads = crowd.spread(keys.iter().map(get).collect()).await?;
-
-    for (lock, read) in locks.iter().zip(&reads) {
-        if !lock.is_ok() || !read.is_answered() {
-            return Err(crowd.unanswered());
-        } else if read.is_ok() {
-            crowd.keeps(Promise::LongTtl);
-        } else {
-            let sentence = format!("a lock with a TTL of ten minutes was gone after {hold_ms} ms");
-            crowd.violates(Promise::LongTtl, sentence, [lock, read]);
-        }
+    let has_all_locks = locks.iter().all(Exchange::is_ok);
+    let locks = losses::by_key(locks);
+    let lost = losses::read_back(crowd, &locks).await?.lost;
+    (lost.len()..locks.len()).for_each(|_| crowd.keeps(Promise::LongTtl));
+    for miss in lost {
+        let sentence = format!("a lock with a TTL of ten minutes was gone after {hold_ms} ms");
+        crowd.violates(Promise::LongTtl, sentence, miss.calls());
     }
-    Ok(())
+    if has_all_locks { Ok(()) } else { Err(crowd.unanswered()) }
 }
 
 fn check_time(expiry: &Expiry, needed_ms: u64, time_left: Duration) -> Round {

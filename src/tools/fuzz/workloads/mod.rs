@@ -10,6 +10,9 @@ mod conditions;
 mod crowd;
 mod expiry;
 mod kill;
+mod losses;
+mod outages;
+mod partition;
 mod race;
 mod reads;
 
@@ -34,7 +37,7 @@ use crowd::{Crowd, Round, Stop, get, put};
 /// Number of clients that take part in a race.
 pub const CROWD_SIZE: usize = 16;
 /// Least time limit of a call. No fault is active, so a late answer is better than none.
-pub const PATIENCE: Duration = Duration::from_secs(10);
+const PATIENCE: Duration = Duration::from_secs(10);
 /// Number of violations after which further rounds would tell nothing new.
 const VIOLATIONS_MAX: u64 = 5;
 /// Number of undecided rounds in a row after which a workload gives up.
@@ -47,8 +50,10 @@ const KEYS_PER_CLEANUP: usize = 256;
 pub struct Deadlines {
     /// End of the rounds for promises that already have a verdict.
     pub wanted: Instant,
-    /// End of all rounds.
+    /// End of the rounds of a workload that decides little.
     pub needed: Instant,
+    /// End of all rounds. A store that is only slow gets this long.
+    pub last: Instant,
     /// True if the workloads use all the time, however much evidence they have.
     pub is_time_the_goal: bool,
 }
@@ -65,9 +70,18 @@ struct Workload {
     /// The promises that its rounds decide. The first one names the workload.
     promises: Vec<Promise>,
     rounds: usize,
+    decided_rounds: usize,
+    /// Number of undecided rounds in a row.
     undecided_rounds: u32,
     /// Time that it has used, divided by its share.
     cost: Duration,
+}
+
+impl Workload {
+    /// Returns true if only time stands between the workload and its verdicts.
+    const fn is_advancing(&self) -> bool {
+        2 * self.decided_rounds >= self.rounds && self.undecided_rounds < UNDECIDED_ROUNDS_MAX
+    }
 }
 
 /// Runs the workloads of a run.
@@ -85,28 +99,21 @@ impl Workloads<'_> {
     /// Collects evidence for each promise that has no obstacle. Returns the clients for further use.
     pub async fn run(
         &self,
-        clients: Vec<Client>,
+        client_count: usize,
         evidence: &mut Evidence,
         faults: &mut Injector,
     ) -> Result<Vec<Client>> {
-        let may_kill = clients.len() > 1
+        let may_kill = client_count > 1
             && faults.kinds.contains(&Fault::Kill)
             && self.claimed.has(Promise::Durability);
         let mut workloads = choose_workloads(evidence, may_kill);
+        let mut crowd = self.new_crowd(client_count, PATIENCE, faults);
         if workloads.is_empty() {
-            return Ok(clients);
+            return Ok(crowd.clients);
         }
-        let mut crowd = Crowd {
-            driver: Arc::clone(self.driver),
-            store: self.driver.capabilities(),
-            totals: Arc::clone(self.totals),
-            clients,
-            trusted: self.claimed,
-            round: 0,
-            key_prefix: self.key_prefix.to_owned(),
-            situations: Vec::new(),
-            written_keys: BTreeSet::new(),
-        };
+        if faults.place.network.is_some() {
+            partition::await_agreement(&mut crowd, faults, "the servers form no cluster").await?;
+        }
         warm_up(&mut crowd).await?;
 
         for number in 0_u64.. {
@@ -115,23 +122,24 @@ impl Workloads<'_> {
             let Some((_, workload)) = open.min_by_key(|(urgency, it)| (*urgency, it.cost)) else {
                 break;
             };
-            crowd.trusted = self.claimed.without(evidence.violated());
-            crowd.round = workload.rounds;
-            crowd.key_prefix = format!("{}r{number}-", self.key_prefix);
+            self.begin_round(&mut crowd, workload.rounds, &format!("r{number}"), evidence);
 
             let started = Instant::now();
             let round = self.run_round(workload, &mut crowd, faults).await;
             let is_race = matches!(workload.promises[0], Promise::Create | Promise::CompareAndSet);
             workload.cost += started.elapsed() / if is_race { RACE_SHARE } else { 1 };
             workload.rounds += 1;
-            self.record(workload, &mut crowd, evidence, faults);
+            let has_killed = workload.promises[0] == Promise::Durability;
+            self.record(
+                if has_killed { &[Fault::Kill] } else { &[] },
+                &mut crowd,
+                evidence,
+                faults,
+            );
             match round {
                 Ok(()) => {
                     workload.undecided_rounds = 0;
-                    workload
-                        .promises
-                        .iter()
-                        .for_each(|promise| evidence.tally(*promise).doubt.clear());
+                    workload.decided_rounds += 1;
                 }
                 Err(Stop::Failed(error)) => return Err(error),
                 Err(Stop::Undecided(reason)) => {
@@ -145,15 +153,59 @@ impl Workloads<'_> {
                 crowd.delete_keys().await?;
             }
         }
+        for workload in workloads.iter().filter(|workload| workload.is_advancing()) {
+            workload.promises.iter().for_each(|promise| evidence.tally(*promise).doubt.clear());
+        }
         crowd.delete_keys().await?;
         Ok(crowd.clients)
+    }
+
+    /// Creates a client. The numbers below that of the first client are for probes of the endpoints.
+    pub fn new_client(&self, index: usize, faults: &Injector) -> Client {
+        let count = self.driver.capabilities().endpoints;
+        let mut client =
+            Client::new(Arc::clone(self.driver), Arc::clone(self.totals), count + index);
+        // Plimsoll's own client chooses among its nodes.
+        client.endpoint =
+            (faults.endpoints.len() == count).then(|| faults.endpoints[index % count].clone());
+        client
+    }
+
+    fn new_crowd(&self, count: usize, patience: Duration, faults: &Injector) -> Crowd {
+        let store = self.driver.capabilities();
+        let mut clients: Vec<_> = (0..count).map(|index| self.new_client(index, faults)).collect();
+        clients
+            .iter_mut()
+            .for_each(|client| client.call_timeout = store.call_timeout.max(patience));
+        Crowd {
+            driver: Arc::clone(self.driver),
+            store,
+            totals: Arc::clone(self.totals),
+            clients,
+            endpoints: store.endpoints,
+            trusted: self.claimed,
+            round: 0,
+            key_prefix: self.key_prefix.to_owned(),
+            situations: Vec::new(),
+            written_keys: BTreeSet::new(),
+        }
+    }
+
+    fn begin_round(&self, crowd: &mut Crowd, number: usize, name: &str, evidence: &Evidence) {
+        crowd.trusted = self.claimed.without(evidence.violated());
+        crowd.round = number;
+        crowd.key_prefix = format!("{}{name}-", self.key_prefix);
+    }
+
+    const fn end_of(&self, workload: &Workload) -> Instant {
+        if workload.is_advancing() { self.deadlines.last } else { self.deadlines.needed }
     }
 
     /// Returns how much a workload needs another round, or None if it has ended.
     fn urgency(&self, workload: &Workload, evidence: &mut Evidence) -> Option<Urgency> {
         let now = Instant::now();
         let has_given_up = workload.undecided_rounds >= UNDECIDED_ROUNDS_MAX;
-        if now >= self.deadlines.needed
+        if now >= self.end_of(workload)
             || has_given_up
             || self.is_interrupted.load(Ordering::Relaxed)
         {
@@ -179,7 +231,7 @@ impl Workloads<'_> {
         crowd: &mut Crowd,
         faults: &mut Injector,
     ) -> Round {
-        let time_left = self.deadlines.needed.saturating_duration_since(Instant::now());
+        let time_left = self.end_of(workload).saturating_duration_since(Instant::now());
         match workload.promises[0] {
             promise @ (Promise::Create | Promise::CompareAndSet) => {
                 race::race(crowd, promise).await
@@ -196,19 +248,18 @@ impl Workloads<'_> {
             Promise::Durability => kill::kill_during_writes(crowd, faults).await,
             Promise::FreshReads => reads::read_after_writes(crowd).await,
             Promise::Lists => reads::list_after_writes(crowd).await,
-            Promise::Programs => unreachable!("programs have no workload"),
+            _ => unreachable!("programs and outages come later"),
         }
     }
 
-    /// Moves the situations of a round into the evidence.
+    /// Moves the situations of a round with these kinds of faults into the evidence.
     fn record(
         &self,
-        workload: &Workload,
+        kinds: &[Fault],
         crowd: &mut Crowd,
         evidence: &mut Evidence,
         faults: &Injector,
     ) {
-        let has_killed = workload.promises[0] == Promise::Durability;
         for (promise, contradiction) in crowd.situations.drain(..) {
             let tally = evidence.tally(promise);
             if tally.obstacle.is_some() {
@@ -222,8 +273,8 @@ impl Workloads<'_> {
                     promise,
                     program: promise.example().parse().expect("the examples are programs"),
                     frequency: None,
-                    faults: if has_killed { vec![Fault::Kill] } else { Vec::new() },
-                    events: self.totals.events_since(contradiction.calls[0].sent_us),
+                    faults: kinds.to_vec(),
+                    events: contradiction.events(kinds, self.totals),
                     contradiction,
                     server_logs: faults.server_logs(),
                     found_after_us: self.totals.now_us(),
@@ -244,8 +295,13 @@ fn choose_workloads(evidence: &mut Evidence, may_kill: bool) -> Vec<Workload> {
     groups.push(if may_kill { vec![Durability, LongTtl] } else { vec![LongTtl] });
     groups.push(vec![NoEarlyExpiry, NoLateExpiry]);
     groups.retain(|group| group.iter().any(|promise| evidence.tally(*promise).obstacle.is_none()));
-    let workload =
-        |promises| Workload { promises, rounds: 0, undecided_rounds: 0, cost: Duration::ZERO };
+    let workload = |promises| Workload {
+        promises,
+        rounds: 0,
+        decided_rounds: 0,
+        undecided_rounds: 0,
+        cost: Duration::ZERO,
+    };
     groups.into_iter().map(workload).collect()
 }
 

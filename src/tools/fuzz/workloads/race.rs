@@ -68,7 +68,8 @@ pub async fn race(crowd: &mut Crowd, promise: Promise) -> Round {
 
     let what = format!("{} concurrent {promise} requests for one key", calls.len());
     let winners: Vec<_> = calls.iter().filter(|call| call.is_ok()).collect();
-    let losers = || calls.iter().filter(|call| call.is_answered() && !call.is_ok());
+    let losers =
+        || calls.iter().filter(|call| call.has_lost_race || call.is_answered() && !call.is_ok());
     match winners[..] {
         [] if calls.iter().all(Exchange::is_answered) => {
             let sentence = format!("all {what} were rejected, although their condition held");

@@ -1,0 +1,57 @@
+//! Stands in for `linux` on other systems, where neither a disk nor a network can be created.
+
+use std::io;
+use std::path::Path;
+
+use super::PowerCut;
+
+pub enum Disk {}
+
+#[derive(Debug)]
+pub enum Network {}
+
+fn unsupported<T>() -> io::Result<T> {
+    Err(io::Error::other("only Linux on x86-64 and ARM64 has the mechanism"))
+}
+
+impl Disk {
+    pub fn probe() -> io::Result<()> {
+        unsupported()
+    }
+
+    pub fn new(_folder: &Path) -> io::Result<Self> {
+        unsupported()
+    }
+
+    pub fn launch<T>(&self, _start: impl FnOnce() -> T) -> T {
+        match *self {}
+    }
+
+    pub fn arm(&self) -> io::Result<()> {
+        match *self {}
+    }
+
+    pub fn stall(&self) {}
+
+    pub fn disarm(&self) {}
+
+    pub fn cut(&self) -> io::Result<PowerCut> {
+        match *self {}
+    }
+}
+
+impl Network {
+    pub fn enter(_servers: usize) -> io::Result<Self> {
+        unsupported()
+    }
+
+    pub fn launch<T>(&self, _server: usize, _start: impl FnOnce() -> T) -> T {
+        match *self {}
+    }
+
+    pub fn isolate(&self, _server: Option<usize>) -> io::Result<()> {
+        match *self {}
+    }
+
+    pub fn kill_all(&self, _server: usize) {}
+}

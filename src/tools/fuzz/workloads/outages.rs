@@ -1,0 +1,150 @@
+//! The rounds of partitions and power failures. They end a run, because the store may not recover.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::crowd::{Crowd, Round, Stop};
+use super::{PATIENCE, Workloads, kill, partition};
+use crate::core::types::error::Result;
+use crate::tools::fuzz::evidence::{Evidence, Obstacle};
+use crate::tools::fuzz::faults::{Fault, Injector};
+use crate::tools::fuzz::promise::Promise;
+
+/// Least time limit of a call in a partition, where many calls get no answer.
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Most bugs need the leader to be cut off, and some luck. So after each server has had its turn,
+/// the rounds hunt the leader, until they have hit it this often or have taken this long.
+const LEADERS_WANTED: usize = 6;
+const HUNT_END: Duration = Duration::from_secs(100);
+/// Pause before a second attempt. A server that was cut off before may not have its vote back yet.
+const REST_TIME: Duration = Duration::from_secs(15);
+/// Number of undecided power failures after which further ones would be undecided too.
+const UNDECIDED_CUTS_MAX: usize = 2;
+
+impl Workloads<'_> {
+    /// Tests the promises for outages. Each kind gets one round, and further ones until `end`.
+    pub async fn run_outages(
+        &self,
+        client_count: usize,
+        mut end: Option<Instant>,
+        evidence: &mut Evidence,
+        faults: &mut Injector,
+    ) -> Result<()> {
+        if evidence.violated().has(Promise::Create) {
+            let obstacle = Obstacle::SetUp("create is violated without a partition");
+            evidence.tally(Promise::PartitionLocks).obstacle.get_or_insert(obstacle);
+        }
+        let has_power = !aims(Fault::Power, evidence).is_empty();
+        if !aims(Fault::Partition, evidence).is_empty() {
+            let for_power =
+                end.filter(|_| has_power).map_or(Duration::ZERO, |end| (end - Instant::now()) / 3);
+            self.run_partitions(end.map(|end| end - for_power), evidence, faults).await?;
+            end = end.map(|end| end.max(Instant::now() + for_power));
+        }
+        if !has_power {
+            return Ok(());
+        }
+
+        let mut crowd = self.new_crowd(client_count, PATIENCE, faults);
+        let mut undecided = 0;
+        for number in 0.. {
+            self.begin_round(&mut crowd, number, &format!("power{number}"), evidence);
+            let round = kill::cut_power_during_writes(&mut crowd, faults).await;
+            undecided += usize::from(
+                self.end_round(round, Fault::Power, &mut crowd, evidence, faults).await?.is_none(),
+            );
+            let tally = evidence.tally(Promise::PowerDurability);
+            let has_enough = tally.situations >= Promise::PowerDurability.standard().wanted;
+            if is_over(end, has_enough) || tally.violations > 0 || undecided >= UNDECIDED_CUTS_MAX {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn run_partitions(
+        &self,
+        end: Option<Instant>,
+        evidence: &mut Evidence,
+        faults: &mut Injector,
+    ) -> Result<()> {
+        let (servers, aims) = (faults.servers.len(), aims(Fault::Partition, evidence));
+        let mut crowd = self.new_crowd(servers * partition::ROLES.len(), CALL_TIMEOUT, faults);
+        crowd.endpoints = servers;
+        for client in &mut crowd.clients {
+            client.is_beside_server = true;
+            // If the clients gave up in step, a new leader would wait longer for its first write.
+            client.call_timeout +=
+                CALL_TIMEOUT.mul_f32((client.number % servers) as f32 / servers as f32);
+            client.endpoint = Some(faults.endpoints[client.number % servers].clone());
+        }
+        aims.iter().for_each(|it| evidence.tally(*it).missing = servers as u64);
+        partition::await_agreement(&mut crowd, faults, "the servers form no cluster").await?;
+
+        let (started, mut is_retry) = (Instant::now(), false);
+        let (mut turn, mut leaders, mut misses) = (0, 0, 0);
+        for number in 0.. {
+            // A store without a leader gets whole rounds.
+            let is_hunt = turn >= servers && misses < servers;
+            self.begin_round(&mut crowd, number, &format!("cut{number}"), evidence);
+            let round = partition::cut_off(&mut crowd, faults, turn % servers, is_hunt).await;
+            let was_leader =
+                self.end_round(round, Fault::Partition, &mut crowd, evidence, faults).await?;
+            if was_leader.is_some() && turn < servers {
+                aims.iter().for_each(|it| evidence.tally(*it).missing -= 1);
+            }
+            match was_leader {
+                Some(true) => (leaders, misses) = (leaders + 1, 0),
+                _ => misses += usize::from(is_hunt),
+            }
+            is_retry = was_leader.is_none() && turn < servers && !is_retry;
+            turn += usize::from(!is_retry);
+
+            let violated = aims.iter().filter(|it| evidence.violated().has(**it)).count();
+            let is_late = started.elapsed() >= HUNT_END && (leaders > 0 || was_leader.is_none());
+            let is_hunt_over = leaders >= LEADERS_WANTED || misses >= servers || is_late;
+            if violated == aims.len() || is_over(end, turn >= servers && is_hunt_over) {
+                break;
+            } else if is_retry {
+                tokio::time::sleep(REST_TIME).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Records a round. Returns its result, or None if it has decided nothing.
+    async fn end_round<T>(
+        &self,
+        round: Round<T>,
+        fault: Fault,
+        crowd: &mut Crowd,
+        evidence: &mut Evidence,
+        faults: &Injector,
+    ) -> Result<Option<T>> {
+        self.record(&[fault], crowd, evidence, faults);
+        let result = match round {
+            Ok(result) => Some(result),
+            Err(Stop::Failed(error)) => return Err(error),
+            Err(Stop::Undecided(reason)) => {
+                for promise in aims(fault, evidence) {
+                    evidence.tally(promise).doubt.clone_from(&reason);
+                }
+                None
+            }
+        };
+        crowd.delete_keys().await?;
+        Ok(result)
+    }
+}
+
+/// The time decides if the user has set one, and otherwise the evidence.
+fn is_over(end: Option<Instant>, has_enough: bool) -> bool {
+    end.map_or(has_enough, |end| Instant::now() >= end)
+}
+
+/// Returns the promises for a kind of outage at which the run aims.
+fn aims(fault: Fault, evidence: &mut Evidence) -> Vec<Promise> {
+    let promises = Promise::all().filter(|promise| Fault::outage_for(*promise) == Some(fault));
+    promises.filter(|promise| evidence.tally(*promise).obstacle.is_none()).collect()
+}
