@@ -11,7 +11,8 @@ work=$(mktemp -d)
 trap 'rm -rf "$work" "$here/plimsoll.so"' EXIT
 
 cd "$here"
-luacheck --quiet tests ./*.rockspec ../../src/api/lua/{take_over,loops}.lua
+luacheck --quiet tests ./*.rockspec ../../src/api/lua/{take_over,loops,explore}.lua
+luacheck --quiet ../../tests/explore ../../examples/visits.lua --read-globals errors json
 
 # Installs the module in a tree of its own. Clippy compiles it, because a separate run would check the engine again.
 install() {

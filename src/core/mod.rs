@@ -13,12 +13,16 @@
 //! | `check` | the specification and the checkers of histories, which share no code with `kv` |
 //! | `supervisor` | which process runs the node of a data folder |
 //! | `lock`, `lock_turns`, `update` | the holder of a lock; the order of its waiters; the retries of an update |
+//! | `explore` | the search through the orders and faults of a user's own calls |
 //! | `policy`, `kv_api` | permissions; the rules of Lua's `KV` |
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
 pub mod check;
 #[cfg(feature = "crdt")]
 pub mod crdt;
+#[cfg(feature = "explore")]
+#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only Lua uses some of it"))]
+pub(crate) mod explore;
 #[cfg(feature = "gossip")]
 pub mod gossip;
 pub mod kv;

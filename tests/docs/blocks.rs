@@ -54,6 +54,8 @@ fn documents() -> Vec<PathBuf> {
         .unwrap()
         .map(|file| file.unwrap().path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
+        // Its example needs `plimsoll explore`, whose tests run it.
+        .filter(|path| !path.ends_with("explore.md"))
         .collect();
     documents.push(root.join("README.md"));
     documents.sort();

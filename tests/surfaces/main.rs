@@ -25,6 +25,7 @@ mod cli_arguments;
 mod cli_backup;
 mod cli_closed_streams;
 mod cli_data;
+mod cli_explore;
 mod cli_fuzz;
 mod cli_history;
 mod cli_init;

@@ -4,12 +4,14 @@ use std::future::poll_fn;
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use plimsoll::error::{Error, Outcome, Result};
+use plimsoll::store::explorer::Explorer;
 use plimsoll_bindings::Owned;
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PySystemExit;
@@ -22,6 +24,20 @@ use crate::results::{OrRaise, raise};
 
 /// Longest time for which a blocking call delays a signal handler, such as that of Ctrl-C.
 const SIGNAL_DELAY_MAX: Duration = Duration::from_millis(50);
+
+/// During an explored test: the function that waits for each call, and the clock of timeouts.
+static DRIVER: Mutex<Option<(Py<PyAny>, Explorer)>> = Mutex::new(None);
+static HAS_DRIVER: AtomicBool = AtomicBool::new(false);
+
+pub fn set_driver(driver: Option<(Py<PyAny>, Explorer)>) {
+    HAS_DRIVER.store(driver.is_some(), Ordering::Relaxed);
+    let _earlier = mem::replace(&mut *lock(&DRIVER), driver);
+}
+
+pub fn driver(py: Python<'_>) -> Option<(Py<PyAny>, Explorer)> {
+    let driver = HAS_DRIVER.load(Ordering::Relaxed).then(|| lock(&DRIVER))?;
+    driver.as_ref().map(|(function, explorer)| (function.clone_ref(py), explorer.clone()))
+}
 
 /// Result of an operation, which becomes a Python object on the thread that waits for it.
 type Reply = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
@@ -62,6 +78,11 @@ impl Call {
             Box::new(move |py: Python<'_>| convert(py, output)) as Reply
         };
         Self { work: Mutex::new(Some(Box::pin(work))), engine: None, is_spawned: false }
+    }
+
+    pub fn belongs_to<T>(&self, other: &Owned<T>) -> bool {
+        let own = self.engine.as_ref().and_then(|engine| engine.get().ok());
+        own.zip(other.get().ok()).is_some_and(|(own, other)| own.1.id() == other.1.id())
     }
 
     fn work(&mut self) -> &mut Option<Work> {
@@ -116,6 +137,9 @@ impl Call {
     fn wait(this: &Bound<'_, Self>) -> PyResult<Py<PyAny>> {
         static MODULES: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         let py = this.py();
+        if let Some((driver, _)) = driver(py) {
+            return driver.call1(py, (this,));
+        }
         if MODULES.import(py, "sys", "modules")?.contains(intern!(py, "gevent.hub"))? {
             return py.import("plimsoll._gevent")?.call_method1("wait", (this,)).map(Bound::unbind);
         }
@@ -140,6 +164,11 @@ impl Call {
 
     /// Returns a list of the result. If it is empty, `inbox` receives `ticket` when it is time to poll again.
     fn poll(&mut self, py: Python<'_>, inbox: &Inbox, ticket: u64) -> PyResult<Vec<Py<PyAny>>> {
+        if let Some((_, explorer)) = driver(py) {
+            const PROBLEM: &str = "plimsoll.aio can't be explored; use the blocking API";
+            explorer.reject(PROBLEM);
+            return Err(raise(&Error::invalid(PROBLEM)));
+        }
         self.spawn().or_raise()?;
         let waker = Waker::from(Arc::new(Ticket { inbox: inbox.sender.clone(), ticket }));
         let Poll::Ready(reply) = self.poll_once(&waker) else { return Ok(Vec::new()) };
@@ -148,6 +177,12 @@ impl Call {
             Err(error) if error.is_instance_of::<PySystemExit>(py) => Ok(Vec::new()),
             result => Ok(vec![result?]),
         }
+    }
+
+    /// Runs the work on this thread until it waits. Returns a list of the result, if there is one.
+    fn attempt(&mut self, py: Python<'_>) -> PyResult<Vec<Py<PyAny>>> {
+        let Poll::Ready(reply) = self.poll_once(Waker::noop()) else { return Ok(Vec::new()) };
+        Ok(vec![reply(py)?])
     }
 
     /// Drops the operation and its result, which releases a lock that it has just acquired.

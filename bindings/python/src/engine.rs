@@ -1,29 +1,26 @@
 //! The objects that live until they are closed or released: engines, watches and locks.
 
 use std::path::PathBuf;
-use std::pin::pin;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Waker};
 use std::thread;
 use std::time::Duration;
 
 use plimsoll::entry::{Change, Shapes};
 use plimsoll::error::{Error, Result};
-use plimsoll::store;
+use plimsoll::store::{self, explorer::Explorer};
 use plimsoll_bindings::{Owned, SharedWatch, Source, duration};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
 
-use crate::call::{Call, lock, panic_error, plain};
+use crate::call::{Call, driver, lock, panic_error, plain};
 use crate::results::{self, OrRaise};
 use crate::store::Store;
 use crate::value::Seconds;
 
 /// Configuration, which a forked child opens again without reading the file.
 #[pyclass(frozen, module = "plimsoll._native")]
-pub struct Config(plimsoll::Config);
+pub struct Config(pub plimsoll::Config);
 
 #[pymethods]
 impl Config {
@@ -127,11 +124,11 @@ impl Watch {
     }
 
     /// Waits until there is something to take.
-    fn ready(&self, timeout: Option<Seconds>) -> PyResult<Call> {
-        let limit = time_limit(timeout)?;
+    fn ready(&self, py: Python<'_>, timeout: Option<Seconds>) -> PyResult<Call> {
+        let (limit, clock) = (time_limit(timeout)?, driver(py).map(|it| it.1));
         let ready = |this: Arc<Lookahead>| async move {
-            let filled = tokio::time::timeout(limit, this.fill()).await;
-            filled.map_err(|_| Error::timeout(format!("nothing changed within {limit:?}")))
+            let filled = within(limit, clock, this.fill()).await;
+            filled.ok_or_else(|| Error::timeout(format!("nothing changed within {limit:?}")))
         };
         Call::new(&self.0, ready, plain)
     }
@@ -168,24 +165,51 @@ impl Lock {
         Ok(self.0.get().or_raise()?.0.is_held())
     }
 
+    /// Returns the call that takes the place of `is_held` in an explored test.
+    fn is_held_in_turn(&self) -> PyResult<Call> {
+        Call::new(&self.0, |lock| async move { Ok(lock.is_held_in_turn().await) }, plain)
+    }
+
+    fn is_explored(&self) -> bool {
+        self.0.get().is_ok_and(|(lock, _)| lock.is_explored())
+    }
+
+    fn start_release(&self) -> PyResult<()> {
+        self.0.get().map(|(lock, _)| lock.start_release()).or_raise()
+    }
+
     fn is_inherited(&self) -> bool {
         self.0.is_inherited()
     }
 
-    fn lost(&self, seconds: Option<Seconds>) -> PyResult<Call> {
-        let limit = time_limit(seconds)?;
-        let lost = |lock: Arc<store::Lock>| async move { timeout(limit, lock.lost()).await.ok() };
+    fn lost(&self, py: Python<'_>, seconds: Option<Seconds>) -> PyResult<Call> {
+        let (limit, clock) = (time_limit(seconds)?, driver(py).map(|it| it.1));
+        let lost = |lock: Arc<store::Lock>| async move { within(limit, clock, lock.lost()).await };
         Call::new(&self.0, lost, |py, reason| {
             reason.map(|error| results::error(py, &error)).transpose()?.into_py_any(py)
         })
     }
 
     /// Starts the release at once, so that it takes place even if nobody waits for the call.
-    fn release(&self) -> PyResult<Call> {
-        let (lock, runtime) = self.0.get().or_raise()?;
-        let _inside = runtime.enter();
-        _ = pin!(lock.release()).poll(&mut Context::from_waker(Waker::noop()));
+    fn release(&self, py: Python<'_>) -> PyResult<Call> {
+        if driver(py).is_none() {
+            self.start_release()?;
+        }
         Call::new(&self.0, |lock| async move { lock.release().await }, plain)
+    }
+}
+
+/// Waits at most for a time, which is virtual if there is an explorer.
+async fn within<T>(
+    limit: Duration,
+    explorer: Option<Explorer>,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let Some(explorer) = explorer else { return tokio::time::timeout(limit, work).await.ok() };
+    tokio::select! {
+        biased;
+        output = work => Some(output),
+        () = explorer.sleep(limit) => None,
     }
 }
 

@@ -8,6 +8,8 @@
 
 mod call;
 mod engine;
+mod explore;
+mod intercept;
 mod log;
 mod results;
 mod store;
@@ -19,6 +21,10 @@ mod _native {
     use crate::call::{Call, Inbox};
     #[pymodule_export]
     use crate::engine::{Config, Engine, Lock, Watch};
+    #[pymodule_export]
+    use crate::explore::Explorer;
+    #[pymodule_export]
+    use crate::intercept::intercept;
     #[pymodule_export]
     use crate::log::Log;
     #[pymodule_export]

@@ -196,6 +196,17 @@ impl PendingCall {
         Poll::Ready(result_to_lua(lua))
     }
 
+    /// Polls the call in a userdata. While it waits, the results are the marker and nil.
+    #[cfg(feature = "cli")]
+    pub(super) fn poll_in(lua: &Lua, userdata: AnyUserData) -> mlua::Result<CallbackResults> {
+        let mut call = userdata.borrow_mut::<PendingCallUserData>()?;
+        let call = call.get_mut().unwrap_or_else(PoisonError::into_inner);
+        match call.poll(lua, &mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(result) => call.on_error.report(lua, result),
+            Poll::Pending => Ok((pending_or_raise_marker(), LuaValue::Nil)),
+        }
+    }
+
     /// Finishes the call without suspending the script, which Lua forbids inside C functions.
     ///
     /// Fails with `CANCELED` if the operation has to wait and the thread may not block.

@@ -44,7 +44,10 @@ end
 local function wrap(call)
   return function(a, b, c, d, e)
     local result, err = call(a, b, c, d, e)
-    if result == UNSETTLED then return settle(err) end
+    if result == UNSETTLED then
+      -- A tail call would lose the name of the method, which the stories of `explore` show.
+      result, err = settle(err)
+    end
     if err == nil then return result end
     return result, err
   end
@@ -82,7 +85,11 @@ end
 -- results of `get` on to another function.
 local function positioned(get, entry)
   return function(store, key, options)
-    if type(options) ~= "table" or not options.position then return get(store, key) end
+    if type(options) ~= "table" or not options.position then
+      local value, err = get(store, key)
+      if err == nil then return value end
+      return value, err
+    end
     local found, err = entry(store, key)
     if found then return found.value, nil, found.position end
     return nil, err, err:details().position

@@ -61,12 +61,17 @@ impl FunctionFactory {
         let arguments = (
             Lua::poll_pending(),
             await_function(lua, suspension_failed.clone())?,
-            self.glue.raw_get::<Function>("suspend_with")?,
+            self.suspend_with()?,
             suspension_failed.setter(lua, true)?,
             suspension_failed.setter(lua, false)?,
         );
         lua.load(include_str!("take_over.lua")).set_name(CHUNK_NAME).call::<()>(arguments)?;
         self.glue.raw_set("is_taken_over", true)
+    }
+
+    /// Returns the function of `glue.lua` that sets how calls wait.
+    pub(super) fn suspend_with(&self) -> mlua::Result<Function> {
+        self.glue.raw_get("suspend_with")
     }
 
     /// Wraps a Rust callback in a Lua function that suspends the script while the call is pending.

@@ -128,9 +128,10 @@ pub(super) fn acquire(
         Ok(owner.own(Arc::new(guard)))
     };
     run_operation(lua, home, operation, |lua, lock: Owned<ScriptLock>| {
+        let is_real = lock.get().is_ok_and(|(lock, _)| !lock.is_explored());
         let userdata = lua.create_any_userdata(lock)?;
         memory::count_towards_limit(lua, &userdata, LOCK_BYTES)?;
-        if lua.globals().raw_get::<LuaValue>("io")?.is_table() {
+        if is_real && lua.globals().raw_get::<LuaValue>("io")?.is_table() {
             let running = take_running(lua).unwrap_or_default();
             if let Ok((guard, _)) = userdata.borrow::<Owned<ScriptLock>>()?.get() {
                 _ = guard.script.set(Arc::downgrade(&running));
@@ -148,8 +149,14 @@ fn token(lua: &Lua, this: SelfArgument<ScriptLock>) -> CallResult {
     done(token.into_lua(lua)?)
 }
 
-fn is_held(_: &Lua, this: SelfArgument<ScriptLock>) -> CallResult {
-    done(LuaValue::Boolean(args::self_argument(&this, "lock")?.0.is_held()))
+fn is_held(lua: &Lua, this: SelfArgument<ScriptLock>) -> CallResult {
+    let (lock, home) = args::self_argument(&this, "lock")?;
+    if !lock.is_explored() {
+        return done(LuaValue::Boolean(lock.is_held()));
+    }
+    run_operation(lua, home, async move { Ok(lock.is_held_in_turn().await) }, |lua, it| {
+        it.into_lua(lua)
+    })
 }
 
 /// Returns the reason why the lock has ended, or nil if it is still held after the timeout.
@@ -183,7 +190,9 @@ fn close(lua: &Lua, this: SelfArgument<ScriptLock>) -> CallResult {
 fn release(lua: &Lua, this: SelfArgument<ScriptLock>) -> CallResult {
     let (lock, home) = args::self_argument(&this, "lock")?;
     // Where the script can't wait, the operation below may never start.
-    lock.start_release();
+    if !lock.is_explored() {
+        lock.start_release();
+    }
     run_operation(lua, home, async move { lock.release().await }, |_, ()| {
         Ok(LuaValue::Boolean(true))
     })

@@ -70,6 +70,8 @@ mod call;
 mod call_error;
 mod error_object;
 mod errors;
+#[cfg(feature = "cli")]
+pub(crate) mod explore;
 mod glue;
 mod handle;
 mod home;

@@ -389,6 +389,25 @@ impl StateMachine {
     }
 }
 
+#[cfg(feature = "explore")]
+impl StateMachine {
+    /// Returns the entry of a key, even if it has expired.
+    pub(crate) fn stored(&self, key: &QualifiedKey) -> Option<Arc<Record>> {
+        self.entries.get(key).map(Packed::record)
+    }
+
+    pub(crate) fn deadlines(&self) -> impl Iterator<Item = UnixMillis> {
+        self.entries.expired(UnixMillis(u64::MAX)).filter_map(|key| self.stored(key)?.deadline)
+    }
+
+    /// Replaces an entry without a revision, to imitate a stale replica or the renewals of a lock.
+    pub(crate) fn imitate(&mut self, key: &QualifiedKey, record: Option<&Record>) {
+        let Some(it) = record else { return self.entries.remove(key) };
+        self.entries
+            .insert(key, Arc::new(Record::new(key, it.value.clone(), it.version, it.deadline)));
+    }
+}
+
 impl Condition {
     /// Checks the condition against the version of the key's entry, which is None for an absent key.
     pub(crate) fn check(

@@ -283,6 +283,14 @@ impl Error {
     pub fn detail(&self, name: &str) -> Option<&Value> {
         self.0.details.get(name)
     }
+
+    /// Returns the error of a memory store that has no room for a write.
+    #[cfg(feature = "store")]
+    pub(crate) fn full(entries_max: usize) -> Self {
+        Self::unavailable(format!("the store is full: it holds max_size = {entries_max} entries"))
+            .with_detail("reason", "full")
+            .with_detail("limit", entries_max)
+    }
 }
 
 impl fmt::Display for Error {

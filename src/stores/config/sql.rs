@@ -33,6 +33,11 @@ impl SqlStoreEntry {
         &self.options
     }
 
+    #[cfg(feature = "explore")]
+    pub(crate) const fn has_versions(&self) -> bool {
+        self.versions.is_some()
+    }
+
     /// Returns the store, whose table is not open yet.
     pub(crate) fn store_in(&self, database: Database) -> SqlStore {
         SqlStore::new(database, self.options.clone(), self.versions.as_deref().cloned())

@@ -16,6 +16,8 @@
 
 #[cfg(feature = "node")]
 pub(crate) mod backup;
+#[cfg(feature = "explore")]
+mod explored;
 #[cfg(feature = "node")]
 mod folder_cache;
 #[cfg(feature = "node")]
@@ -46,6 +48,9 @@ use crate::core::types::error::{Error, ErrorKind, Result};
 use crate::stores::config::{Config, EntryKind, RegistryEntry, did_you_mean};
 use crate::stores::store::{LockContext, RawWallClock, StoreBackend, StoreHandle};
 
+#[cfg(feature = "explore")]
+#[doc(hidden)]
+pub use explored::ExploredEngine;
 #[cfg(feature = "node")]
 pub use node::OpenNode;
 use resources::Resources;
@@ -111,13 +116,8 @@ impl Plimsoll {
     }
 
     pub(crate) async fn open_as(role: Role, config: Config) -> Result<Self> {
-        let mut lock_context = LockContext::default();
-        if let Some(cluster) = config.cluster() {
-            lock_context.clock_bound = cluster.raft.clock_bound;
-            lock_context.election_timeout = cluster.raft.election_timeout;
-        }
         let shared = SharedEngine {
-            lock_context: Arc::new(lock_context),
+            lock_context: Arc::new(lock_context_for(&config)),
             policies: collect_policies(&config),
             resources: Resources::new(Arc::new(config), role),
             is_closed: RwLock::new(false),
@@ -182,7 +182,7 @@ impl Plimsoll {
             None if self.config().has_any_store => {
                 boxed(self.shared.resources.raft_store(id)).await?
             }
-            None => return Err(self.unknown_store_error(id)),
+            None => return Err(unknown_store_error(id, self.store_ids().collect())),
         };
         let mut handle = StoreHandle::with_rights(id, store, rights);
         handle.lock_context = Arc::clone(&self.shared.lock_context);
@@ -263,17 +263,27 @@ impl Plimsoll {
     fn rights(&self, id: &str) -> Rights {
         self.shared.policies.rights(&self.actor, id)
     }
+}
 
-    /// Returns the error for an unknown store. It names only ids of stores that the actor may open.
-    fn unknown_store_error(&self, id: &str) -> Error {
-        let suggestion = did_you_mean(id, self.store_ids());
-        let mut ids = Vec::from_iter(self.store_ids().take(LISTED_STORES_MAX));
-        ids.extend(self.store_ids().nth(LISTED_STORES_MAX).map(|_| "and more"));
-        let ids = if ids.is_empty() { "none".to_owned() } else { ids.join(", ") };
-        Error::not_found(format!(
-            "the configuration has no store {id:?}{suggestion} (its stores: {ids})"
-        ))
+/// Returns the error for an unknown store, given the ids of the stores that the actor may open.
+fn unknown_store_error(id: &str, mut ids: Vec<&str>) -> Error {
+    let suggestion = did_you_mean(id, ids.iter().copied());
+    if ids.len() > LISTED_STORES_MAX {
+        ids.splice(LISTED_STORES_MAX.., ["and more"]);
     }
+    let ids = if ids.is_empty() { "none".to_owned() } else { ids.join(", ") };
+    Error::not_found(format!(
+        "the configuration has no store {id:?}{suggestion} (its stores: {ids})"
+    ))
+}
+
+fn lock_context_for(config: &Config) -> LockContext {
+    let mut context = LockContext::default();
+    if let Some(cluster) = config.cluster() {
+        context.clock_bound = cluster.raft.clock_bound;
+        context.election_timeout = cluster.raft.election_timeout;
+    }
+    context
 }
 
 fn collect_policies(config: &Config) -> Policies {

@@ -239,7 +239,7 @@ fn create_databases(config: &Config) -> BTreeMap<EntryId, Database> {
     databases
 }
 
-fn not_a_store_error(entry: &RegistryEntry) -> Error {
+pub(super) fn not_a_store_error(entry: &RegistryEntry) -> Error {
     let kind = entry.kind().name();
     let remedy = match entry.kind() {
         EntryKind::Policy(_) => "name a store",

@@ -9,6 +9,7 @@ use tokio::time::timeout;
 
 use super::lock_lines::Lines;
 use super::update_turns::Turns;
+use crate::core::types::clock::UnixMillis;
 use crate::core::types::limits::LOCK_RELEASE_MS_MAX;
 
 /// The part of an engine that its locks and updates need.
@@ -22,6 +23,9 @@ pub(crate) struct LockContext {
     /// Lines by the id of their store.
     lines: Mutex<BTreeMap<String, Arc<Lines>>>,
     pub(super) updates: Turns,
+    /// The store of the handle, if it is explored. It has locks and a clock of its own.
+    #[cfg(feature = "explore")]
+    pub(crate) explored: Option<super::explorer::ExploredStore>,
 }
 
 impl Default for LockContext {
@@ -33,11 +37,22 @@ impl Default for LockContext {
             is_closing: watch::Sender::new(false),
             lines: Mutex::default(),
             updates: Turns::default(),
+            #[cfg(feature = "explore")]
+            explored: None,
         }
     }
 }
 
 impl LockContext {
+    /// Returns the virtual time, if the store is explored.
+    pub(super) fn virtual_time(&self) -> Option<UnixMillis> {
+        #[cfg(feature = "explore")]
+        if let Some(store) = &self.explored {
+            return Some(crate::core::types::clock::Clock::now(&store.explorer));
+        }
+        None
+    }
+
     pub(super) fn lines(&self, store_id: &str) -> Arc<Lines> {
         let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(lines.entry(store_id.to_owned()).or_default())

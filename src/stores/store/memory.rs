@@ -53,7 +53,7 @@ pub struct MemoryOptions {
 impl MemoryOptions {
     /// Returns the store's capacity in entries: `max_size`, or the default capacity if `max_size`
     /// is 0.
-    fn entries_max(self) -> usize {
+    pub(crate) fn entries_max(self) -> usize {
         let entries_max = if self.max_size == 0 { MEMORY_ENTRIES_DEFAULT } else { self.max_size };
         usize::try_from(entries_max).unwrap_or(usize::MAX)
     }
@@ -245,7 +245,7 @@ impl MemoryStore {
             FreeSpace::AfterRemovals => command.action = command.action.making_room(),
             // A failed precondition or a repeated request needs no room, so try on a cheap copy.
             FreeSpace::None if machine.clone().apply(0, now, &command).change.is_none() => {}
-            FreeSpace::None => return Err(self.full_error()),
+            FreeSpace::None => return Err(Error::full(self.entries_max)),
         }
         let reply = self.apply(&mut machine, now, &command);
         Ok((command.action, reply.in_wall_time(|| self.lag_ms())))
@@ -259,13 +259,6 @@ impl MemoryStore {
             lag_ms.store(measured_ms, Ordering::Relaxed);
         }
         lag_ms.load(Ordering::Relaxed)
-    }
-
-    fn full_error(&self) -> Error {
-        let entries_max = self.entries_max;
-        Error::unavailable(format!("the store is full: it holds max_size = {entries_max} entries"))
-            .with_detail("reason", "full")
-            .with_detail("limit", entries_max)
     }
 
     /// Applies a command to the state machine, and wakes the watches if it changed an entry.

@@ -28,6 +28,9 @@ mod backlog;
 mod clock;
 #[cfg(feature = "node")]
 mod crdt;
+#[cfg(feature = "explore")]
+#[doc(hidden)]
+pub mod explorer;
 mod handle;
 mod info;
 mod kv_backend;

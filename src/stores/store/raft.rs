@@ -308,7 +308,10 @@ fn check_permissions(write: &Write, rights: &Rights) -> Result<()> {
 }
 
 /// Returns the final result of a write that was retried because its outcome was unknown.
-fn to_resolved_write(retried_action: &Action, reply: CommandResult) -> Result<ResolvedWrite> {
+pub(super) fn to_resolved_write(
+    retried_action: &Action,
+    reply: CommandResult,
+) -> Result<ResolvedWrite> {
     // A write in doubt was retried. Convert the state machine's reply into the caller's result.
     if let CommandResult::Refused(rejection) = &reply {
         return Err(rejection_error(rejection, retried_action));

@@ -133,7 +133,12 @@ impl StoreHandle {
     pub async fn start_update(&self, key: &str, options: UpdateOptions) -> Result<Update> {
         let key = self.for_update(key).map_err(unwritten)?;
         let limit = options.timeout.min(Duration::from_millis(TTL_MS_MAX));
-        let has_timers = !IS_BROWSER && tokio::runtime::Handle::try_current().is_ok();
+        // An explored actor is a process of its own, so it waits for no turn.
+        let virtual_deadline =
+            self.lock_context.virtual_time().map(|now| now.after(limit.as_millis() as u64));
+        let has_timers = !IS_BROWSER
+            && virtual_deadline.is_none()
+            && tokio::runtime::Handle::try_current().is_ok();
         let (deadline, mut turn) = (has_timers.then(|| Instant::now() + limit), None);
         if !IS_BROWSER && let Some(deadline) = deadline {
             let waiting =
@@ -149,7 +154,7 @@ impl StoreHandle {
             }
         }
         let progress = Mutex::new(Progress { turn, ..Progress::default() });
-        Ok(Update { store: self.clone(), key, options, deadline, progress })
+        Ok(Update { store: self.clone(), key, options, deadline, virtual_deadline, progress })
     }
 }
 
@@ -161,6 +166,7 @@ pub struct Update {
     options: UpdateOptions,
     /// None outside a tokio runtime.
     deadline: Option<Instant>,
+    virtual_deadline: Option<UnixMillis>,
     progress: Mutex<Progress>,
 }
 
@@ -180,6 +186,7 @@ impl Update {
             match self.store.read(self.key.as_str()).await {
                 Ok(read) => {
                     let now = if IS_BROWSER { UnixMillis(0) } else { RawWallClock.now() };
+                    let now = self.store.lock_context.virtual_time().unwrap_or(now);
                     self.progress().put =
                         Some(update::put_options(read.found.as_ref(), self.options.expiry, now));
                     return Ok(read);
@@ -238,7 +245,10 @@ impl Update {
         let has_time = self
             .deadline
             .map_or(self.progress().failures < UNTIMED_FAILURES_MAX, |it| Instant::now() < it);
-        if !has_time || *self.store.lock_context.is_closing.borrow() {
+        let is_late = self
+            .virtual_deadline
+            .is_some_and(|it| self.store.lock_context.virtual_time() >= Some(it));
+        if !has_time || is_late || *self.store.lock_context.is_closing.borrow() {
             return false;
         }
         if !IS_BROWSER && pause_ms > 0 && self.deadline.is_some() {

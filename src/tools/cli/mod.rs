@@ -80,6 +80,9 @@ pub fn main() -> ExitCode {
             return Exit::Done.report();
         }
     };
+    if let Command::Explore(args) = &command {
+        return run::explore(args).unwrap_or_else(Exit::from).report();
+    }
     // Only a process without further threads can enter a user namespace.
     if let Command::Fuzz(args) = &mut command
         && let Err(exit) = fuzz::enter_network(args)
@@ -204,6 +207,7 @@ async fn execute(command: Command) -> Exit {
             return repl::repl(args).await;
         }
         Command::Demo(args) => return demo::demo(args).await,
+        Command::Explore(_) => unreachable!("it needs no runtime"),
         Command::Fuzz(args) => return fuzz::fuzz(args).await,
         Command::Status(args) => admin::status(args).await,
         Command::Member(args) => admin::member(args).await,

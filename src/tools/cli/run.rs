@@ -9,6 +9,7 @@
 //! `require` loads no files.
 
 mod exit;
+mod explore;
 mod finish;
 mod modules;
 mod script_output;
@@ -28,6 +29,7 @@ use crate::core::types::error::Error;
 use crate::core::types::value;
 use crate::stores::engine::Plimsoll;
 pub use exit::{ScriptEnd, exit_process};
+pub use explore::explore;
 pub use finish::{prepare_finalizers, run_finalizers};
 pub use script_output::ScriptOutput;
 pub use state::open_state;

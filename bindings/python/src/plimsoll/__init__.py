@@ -1,6 +1,7 @@
 """Plimsoll, a key-value engine that runs inside this process: in memory, in SQL, with Raft or as a CRDT.
 
 `open_folder`, `connect` and `open` are the start of the blocking API. `plimsoll.aio` has the same for asyncio.
+`plimsoll.explore` tests code that uses the blocking API.
 """
 
 import os
@@ -24,8 +25,8 @@ from ._errors import (
 
 __all__ = [
     "AlreadyExists", "Canceled", "Change", "Check", "Conflict", "Delete", "Engine", "Entry", "Error", "Event", "Info", "Internal",
-    "Invalid", "Lock", "NotFound", "Page", "PermissionDenied", "Put", "RateLimited", "Store", "Timeout", "Unavailable", "Watch",
-    "connect", "open", "open_folder",
+    "Invalid", "Lock", "NotFound", "Page", "PermissionDenied", "Put", "RateLimited", "Run", "Store", "Timeout", "Unavailable",
+    "Undecided", "Watch", "connect", "explore", "open", "open_folder",
 ]  # fmt: skip
 
 # Tracebacks and pickles then name `plimsoll.Conflict`, which stays, instead of a private module.
@@ -43,12 +44,17 @@ def _import_types() -> ModuleType:
 os.register_at_fork(before=_import_types)
 
 if TYPE_CHECKING:
+    from ._explore import Run, Undecided, explore
     from ._types import Change, Check, Delete, Entry, Event, Info, Page, Put
 else:
 
     def __getattr__(name: str) -> object:
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        if name in ("Run", "Undecided", "explore"):
+            from . import _explore
+
+            return getattr(_explore, name)
         return globals().setdefault(name, getattr(_import_types(), name))
 
     def __dir__() -> list[str]:

@@ -10,6 +10,7 @@ import os
 import threading
 import warnings
 import weakref
+from collections.abc import Callable
 from contextlib import suppress
 
 import plimsoll
@@ -25,6 +26,10 @@ _locks: "weakref.WeakValueDictionary[int, BaseLock]" = weakref.WeakValueDictiona
 _unpickled: "dict[Source, ProcessEngine]" = {}
 # Engines that close in the background, each with its process.
 _closing: "list[tuple[int, _native.Call[object]]]" = []
+# During an explored test: returns the simulated store that stands in for one of an engine.
+stand_in: "Callable[[ProcessEngine, str], _native.Store] | None" = None
+# The threads of explored tests that could not be ended. They must never reach real data.
+stray_threads: set[int] = set()
 
 
 class ProcessEngine:
@@ -44,7 +49,8 @@ class ProcessEngine:
         return _unpickle_engine, (self._source,)
 
     def opened(self) -> "ProcessEngine":
-        self.current()
+        if not stand_in:
+            self.current()
         return self
 
     def _open(self) -> None:
@@ -58,6 +64,8 @@ class ProcessEngine:
 
     def current(self) -> "_native.Engine":
         """Returns the engine of this process. This blocks if it has to open one."""
+        if stand_in or (stray_threads and threading.get_ident() in stray_threads):
+            raise Invalid("an explored test has only stores, and only through the blocking API")
         with self._mutexes.setdefault(os.getpid(), threading.RLock()):
             if self._pid != os.getpid():
                 if not self._is_closed:
@@ -70,6 +78,8 @@ class ProcessEngine:
             return self._native
 
     def close(self) -> "_native.Call[object] | None":
+        if stand_in:
+            return None
         self._is_closed = True
         return self._native.close() if self._native else None
 
@@ -101,7 +111,9 @@ class ProcessStore:
 
     def current(self) -> _native.Store:
         """Returns the store of this process. This blocks if `native` is missing, or that of another one."""
-        if self.native is None or self.native.is_inherited():
+        if stand_in:
+            return stand_in(self.engine, self.id)
+        if self.native is None or self.native.is_inherited() or stray_threads:
             self.native = self.engine.current().store(self.id).wait()
         return self.native
 
@@ -143,12 +155,15 @@ class BaseLock:
 
     def is_held(self) -> bool:
         """Returns whether the lock counts as held. Once False, it stays False."""
+        if stand_in:
+            return self._native.is_held_in_turn().wait()
         return self._native.is_held()
 
     def _enter(self) -> None:
         """Raises unless the lock protects the `with` block that starts."""
         # The reason of a lock that has ended needs no wait.
-        if not self.is_held() and (reason := self._native.lost(0).block()):
+        finish = _native.Call.wait if stand_in else _native.Call.block
+        if not self.is_held() and (reason := finish(self._native.lost(0))):
             reason.args = (f"{reason}; call store.lock() for each `with` block",)
             raise reason
         # Two blocks would not exclude each other, and the first to end would release the lock.
@@ -157,7 +172,7 @@ class BaseLock:
 
 
 def _release_collected(lock: _native.Lock, key: str, keeps_open: ProcessEngine) -> None:
-    was_held = not lock.is_inherited() and lock.is_held()
+    was_held = not lock.is_inherited() and not lock.is_explored() and lock.is_held()
     # This comes first, because a filter can turn the warning into an exception.
     _release_in_background(lock)
     if was_held:
@@ -168,7 +183,7 @@ def _release_collected(lock: _native.Lock, key: str, keeps_open: ProcessEngine) 
 
 def _release_in_background(lock: _native.Lock) -> None:
     if not lock.is_inherited():
-        lock.release()
+        lock.start_release()
 
 
 def _close_in_background(engine: _native.Engine) -> None:

@@ -98,7 +98,40 @@ impl StoreHandle {
     ///   outside a tokio runtime.
     /// - `PERMISSION_DENIED` without `store.key.get`, `store.key.set` and `store.key.delete`.
     pub async fn lock(&self, key: &str, options: LockOptions) -> Result<Lock> {
+        #[cfg(feature = "explore")]
+        if let Some(store) = &self.lock_context.explored {
+            let checked =
+                self.for_lock(key).and_then(|(_, key)| Ok((key, self.lock_times(&options)?)));
+            let (key, (ttl_ms, entry_ttl)) =
+                checked.map_err(|error| error.or_outcome(Outcome::None))?;
+            let (lock, token) = store.lock(&key, ttl_ms, entry_ttl.as_ms(), options.wait).await?;
+            return Ok(Lock { backing: Backing::Explored(lock), key, token });
+        }
         self.start_lock(key, &options)?.acquired().await
+    }
+
+    /// Returns the time for which a renewal counts, in milliseconds, and the longer life of the entry.
+    fn lock_times(&self, options: &LockOptions) -> Result<(u64, Ttl)> {
+        let context = &self.lock_context;
+        let mut early = options.time_to_stop;
+        if self.backend() == Backend::Sql {
+            // One clock decides, until a server with another clock takes over.
+            early = early.saturating_add(options.clock_bound.unwrap_or_default());
+        } else if self.backend() != Backend::Memory {
+            let clock_bound = options.clock_bound.unwrap_or(context.clock_bound);
+            early = early.saturating_add(clock_bound).saturating_add(context.election_timeout);
+            early = early.saturating_add(Duration::from_millis(RAFT_LAG_TOLERANCE_MS));
+        }
+        let ttl_ms = milliseconds(options.ttl);
+        if ttl_ms < LOCK_TTL_MS_MIN {
+            let message = format!(
+                "the ttl of the lock is {:?}; set {LOCK_TTL_MS_MIN}ms or more",
+                options.ttl
+            );
+            return Err(Error::invalid(message).with_detail("limit", LOCK_TTL_MS_MIN as usize));
+        }
+        let entry_ttl = Ttl::from_ms(entry_ttl_ms(ttl_ms, milliseconds(early)))?;
+        Ok((ttl_ms, entry_ttl.expect("the ttl has a minimum")))
     }
 
     /// Starts to acquire a lock.
@@ -106,25 +139,7 @@ impl StoreHandle {
         let start = || {
             let (store, key) = self.for_lock(key)?;
             let context = &self.lock_context;
-            let mut early = options.time_to_stop;
-            if self.backend() == Backend::Sql {
-                // One clock decides, until a server with another clock takes over.
-                early = early.saturating_add(options.clock_bound.unwrap_or_default());
-            } else if self.backend() != Backend::Memory {
-                let clock_bound = options.clock_bound.unwrap_or(context.clock_bound);
-                early = early.saturating_add(clock_bound).saturating_add(context.election_timeout);
-                early = early.saturating_add(Duration::from_millis(RAFT_LAG_TOLERANCE_MS));
-            }
-            let ttl_ms = milliseconds(options.ttl);
-            if ttl_ms < LOCK_TTL_MS_MIN {
-                let message = format!(
-                    "the ttl of the lock is {:?}; set {LOCK_TTL_MS_MIN}ms or more",
-                    options.ttl
-                );
-                return Err(Error::invalid(message).with_detail("limit", LOCK_TTL_MS_MIN as usize));
-            }
-            let entry_ttl = Ttl::from_ms(entry_ttl_ms(ttl_ms, milliseconds(early)))?;
-            let entry_ttl = entry_ttl.expect("the ttl has a minimum");
+            let (ttl_ms, entry_ttl) = self.lock_times(options)?;
 
             // A browser has no tokio runtime. This constant lets the compiler omit the task there.
             let is_browser = cfg!(all(target_family = "wasm", target_os = "unknown"));
@@ -151,8 +166,15 @@ impl StoreHandle {
 /// Dropping the guard releases the lock in the background.
 #[must_use = "dropping the guard releases the lock"]
 pub struct Lock {
-    attempt: Attempt,
+    backing: Backing,
+    key: Key,
     token: u64,
+}
+
+enum Backing {
+    Task(Attempt),
+    #[cfg(feature = "explore")]
+    Explored(super::explorer::ExploredLock),
 }
 
 impl Lock {
@@ -165,7 +187,11 @@ impl Lock {
     /// Returns true if the lock counts as held at this moment. Once false, it stays false.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        let shared = &self.attempt.0;
+        let shared = match &self.backing {
+            Backing::Task(attempt) => &attempt.0,
+            #[cfg(feature = "explore")]
+            Backing::Explored(lock) => return lock.is_held(),
+        };
         // Read the clock under the lock, so that a renewal is either seen or too late for all.
         let state = shared.state.borrow();
         !state.is_closed && matches!(state.holder.phase(shared.now_ms()), Phase::Held { .. })
@@ -176,7 +202,11 @@ impl Lock {
     /// `details.reason` is `expired` or `removed` (`CONFLICT`), or `released` or `closed`
     /// (`CANCELED`).
     pub async fn lost(&self) -> Error {
-        let shared = &self.attempt.0;
+        let shared = match &self.backing {
+            Backing::Task(attempt) => &attempt.0,
+            #[cfg(feature = "explore")]
+            Backing::Explored(lock) => return lock.lost().await,
+        };
         shared.wait_for(|state, now_ms| state.end_error(&shared.key, now_ms)).await
     }
 
@@ -187,8 +217,12 @@ impl Lock {
     /// - `TIMEOUT` if the store does not confirm the delete in time. The lock goes on trying, and
     ///   the entry expires at the latest.
     pub async fn release(&self) -> Result<()> {
-        let shared = &self.attempt.0;
-        let is_cleaned_up = self.attempt.release().await;
+        let (attempt, shared) = match &self.backing {
+            Backing::Task(attempt) => (attempt, &attempt.0),
+            #[cfg(feature = "explore")]
+            Backing::Explored(lock) => return lock.release().await,
+        };
+        let is_cleaned_up = attempt.release().await;
         shared.update(|state, now_ms| match state.holder.phase(now_ms) {
             Phase::Ended(End::Released) if is_cleaned_up => Ok(()),
             Phase::Ended(End::Released) if !state.is_closed => {
@@ -200,9 +234,30 @@ impl Lock {
     }
 
     /// Releases the lock without waiting, as dropping the guard does.
-    #[cfg(feature = "lua-api")]
-    pub(crate) fn start_release(&self) {
-        self.attempt.0.start_release();
+    #[doc(hidden)]
+    pub fn start_release(&self) {
+        match &self.backing {
+            Backing::Task(attempt) => attempt.0.start_release(),
+            #[cfg(feature = "explore")]
+            Backing::Explored(lock) => lock.abandon(),
+        }
+    }
+
+    /// Returns true if each call of the lock has to wait for its turn in an explored test.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_explored(&self) -> bool {
+        !matches!(self.backing, Backing::Task(_))
+    }
+
+    /// Like [`is_held`](Self::is_held), but a step of an explored test.
+    #[doc(hidden)]
+    pub async fn is_held_in_turn(&self) -> bool {
+        match &self.backing {
+            Backing::Task(_) => self.is_held(),
+            #[cfg(feature = "explore")]
+            Backing::Explored(lock) => lock.is_held_in_turn().await,
+        }
     }
 
     /// Returns the time at which the lock ends or has ended for lack of a renewal.
@@ -210,7 +265,9 @@ impl Lock {
     /// The result is valid until the computer sleeps.
     #[cfg(feature = "cli")]
     pub(crate) fn held_until(&self) -> tokio::time::Instant {
-        let shared = &self.attempt.0;
+        let Backing::Task(Attempt(shared)) = &self.backing else {
+            unreachable!("commands have real stores")
+        };
         let held_for = Duration::from_millis(shared.state.borrow().holder.held_until_ms());
         let now = tokio::time::Instant::now();
         (now + held_for).checked_sub(shared.start.elapsed()).unwrap_or(now)
@@ -220,7 +277,7 @@ impl Lock {
 impl fmt::Debug for Lock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut fields = f.debug_struct("Lock");
-        fields.field("key", &self.attempt.0.key).field("token", &self.token).finish()
+        fields.field("key", &self.key).field("token", &self.token).finish()
     }
 }
 
@@ -238,7 +295,7 @@ impl Attempt {
                 state.end_error(&self.0.key, now_ms).map(Err)
             }
         });
-        Ok(Lock { token: token.await?, attempt: self })
+        Ok(Lock { token: token.await?, key: self.0.key.clone(), backing: Backing::Task(self) })
     }
 
     /// Returns a future that yields the error of the store if the attempt has to wait for the store.

@@ -32,8 +32,8 @@ use cluster::{CHECK_DATA_EXAMPLES, INIT_EXAMPLES, REPAIR_CLOCK_COSTS};
 pub use environment::is_set;
 use fuzz::FUZZ_EXAMPLES;
 pub use fuzz::{FaultList, FuzzArgs};
-use scripts::{REPL_EXAMPLES, RUN_EXAMPLES};
-pub use scripts::{ReplArgs, RunArgs};
+use scripts::{EXPLORE_EXAMPLES, REPL_EXAMPLES, RUN_EXAMPLES};
+pub use scripts::{ExploreArgs, ReplArgs, RunArgs};
 use stores::{
     COPY_EXAMPLES, DELETE_EXAMPLES, DELETE_USAGE, EXPORT_EXAMPLES, LIST_EXAMPLES, LOCK_EXAMPLES,
 };
@@ -174,6 +174,9 @@ pub enum Command {
     /// Test conditional writes with random programs, in Plimsoll or in another store
     #[command(after_help = FUZZ_EXAMPLES)]
     Fuzz(FuzzArgs),
+    /// Test your own Lua code under each order of its store calls, and with faults
+    #[command(after_help = EXPLORE_EXAMPLES)]
+    Explore(ExploreArgs),
     /// Simulate whole clusters with faults; runs the program plimsoll-sim
     Sim(ExternalArgs),
     /// Search the models of the protocols for errors; runs the program plimsoll-models
@@ -268,22 +271,28 @@ impl LocationArgs {
     /// Formats these options for a command that a message suggests. Each option starts with a
     /// space.
     pub fn command_line(&self) -> String {
+        self.config.command_line(&self.cluster)
+    }
+}
+
+impl ConfigArgs {
+    pub fn command_line(&self, cluster: &ClusterArgs) -> String {
         let mut words = String::new();
         let mut push = |name: &str, value: String| words += &format!(" {name} {value}");
-        if let Some(config) = &self.config.config {
+        if let Some(config) = &self.config {
             push("--config", shell_path(config));
         }
-        if let Some(folder) = &self.config.folder.data_folder {
+        if let Some(folder) = &self.folder.data_folder {
             push("--folder", shell_path(folder));
         }
-        let addresses = self.cluster.addresses();
+        let addresses = cluster.addresses();
         if !addresses.is_empty() {
             push("--cluster", shell_argument(addresses.join(",").as_bytes()));
-            if let Some(file) = &self.cluster.secret_file {
+            if let Some(file) = &cluster.secret_file {
                 push("--secret-file", shell_path(file));
             }
         }
-        let actor = &self.config.actor;
+        let actor = &self.actor;
         if let Some(name) = &actor.name {
             push("--actor", shell_argument(name.as_bytes()));
         }

@@ -101,3 +101,34 @@ mod tests {
         }
     }
 }
+
+/// Arguments of `plimsoll explore`.
+#[derive(Debug, Args)]
+pub struct ExploreArgs {
+    /// Lua files that call require("explore").test. Their stores are simulated, and start empty
+    #[arg(required = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub files: Vec<PathBuf>,
+    /// Run only the test with this name
+    #[arg(long, value_name = "NAME", allow_hyphen_values = true)]
+    pub test: Option<String>,
+    /// Make only the run with this schedule, which a failure has printed
+    #[arg(long, value_name = "SCHEDULE")]
+    pub replay: Option<String>,
+    /// Also write each failure to this file, as an HTML page that draws its calls
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub page: Option<PathBuf>,
+    #[command(flatten)]
+    pub config: ConfigArgs,
+}
+
+pub(super) const EXPLORE_EXAMPLES: &str = r#"Example of a file:
+  local db = require("store").get("app:deployments")
+  local function visit() db:set("n", (db:get("n") or 0) + 1) end
+  require("explore").test("each visit counts", {faults = 0}, function(t)
+    t:actor("a", visit)
+    t:actor("b", visit)
+    t:run()
+    assert(db:get("n") == 2)
+  end)
+
+Exit codes: 0 all tests hold, 1 a test fails, 2 otherwise"#;

@@ -35,7 +35,7 @@ fn restore_sigpipe_for_children() {
 
 /// Creates a Lua state that has the library `debug` and can load modules written in C.
 #[allow(unsafe_code, reason = "mlua marks states that load C modules as unsafe")]
-fn with_full_library() -> Lua {
+pub(super) fn with_full_library() -> Lua {
     // SAFETY: the state itself is as sound as a safe one. A script can still cause harm through `debug`, a
     // compiled chunk or a C module. It has the rights and the risks of a program that the user starts, as
     // with the `lua` command. Untrusted scripts run in a `Sandbox`, which has neither the library `package`

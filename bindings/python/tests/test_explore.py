@@ -1,0 +1,171 @@
+"""`explore` with the habits of Python programs, and on the examples of the manual."""
+# mypy: ignore-errors
+
+import datetime
+import logging
+import os
+import random
+import re
+import secrets
+import threading
+import time
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from functools import cache
+from pathlib import Path
+from time import monotonic
+from time import time as early_time
+
+import pytest
+from conftest import EXAMPLES, TESTS, python
+
+import plimsoll
+from plimsoll import Undecided, explore
+
+ROOT = TESTS.parents[2]
+
+
+@pytest.fixture
+def db(engine):
+    return engine.store("app:deployments")
+
+
+def twice(function, **options):
+    explore(**options)(lambda t: (t.actor("a", function), t.actor("b", function), t.run()))()
+
+
+def test_clocks_and_random_values_repeat_and_are_real_again_afterwards(db):
+    def write():
+        logging.warning("a line with a time")
+        db.set("k", str([early_time(), datetime.datetime.now(), uuid.uuid4(), random.random(), secrets.token_hex(), os.getpid()]))
+
+    threads = threading.active_count()
+    twice(write)
+    assert threading.active_count() == threads and abs(early_time() - time.clock_gettime(time.CLOCK_REALTIME)) < 60
+
+
+@pytest.mark.parametrize("clock", [early_time, monotonic, lambda: datetime.datetime.now().timestamp()])
+def test_pause_reaches_each_clock(clock):
+    def hurry():
+        start = clock()
+        assert clock() - start < 20
+
+    with pytest.raises(AssertionError, match="pause for 60 s"):
+        twice(hurry)
+
+
+def test_escapes_are_undecided(db):
+    mutex = threading.Lock()
+
+    def with_mutex():
+        with mutex:
+            db.get("k")
+
+    with db.watch() as changes, db.lock("real") as lock, ThreadPoolExecutor() as pool:
+        for habit, cause in [
+            (with_mutex, "blocks outside the store"),
+            (lambda: pool.submit(db.get, "k").result(), "starts a thread"),
+            (cache(lambda: db.get("k")), "does not repeat itself"),
+            (lambda: next(changes), "older than the test"),
+            (lock.release, "older than the test"),
+        ]:
+            with pytest.raises(Undecided, match=cause):
+                twice(habit)
+        assert lock.is_held()
+
+
+def test_actor_that_cannot_be_ended_never_reaches_real_data():
+    program = """
+        import plimsoll, pytest, time
+        db = plimsoll.open().store("app:deployments")
+        def insist():
+            while True:
+                try:
+                    return db.set("k", 1)
+                except:
+                    pass
+        with pytest.raises(plimsoll.Undecided, match="except Exception"):
+            plimsoll.explore()(lambda t: (t.actor("a", insist), t.run()))()
+        time.sleep(0.2)
+        print(db.has("k"))
+    """
+    assert python(program) == "False\n"
+
+
+def test_failure_keeps_its_exception_and_can_be_replayed_and_drawn(db):
+    def work():
+        with db.lock("job", ttl=5) as lock:
+            db.set("owner", lock.token)
+            if db.get("owner") != lock.token:
+                raise KeyError("two holders")
+
+    with pytest.raises(KeyError) as first:
+        twice(work, page="page.html")
+    story = first.value.__notes__[0]
+    assert re.search(r'test_explore.py:\d+ +lock "job" -> token', story) and "two holders" in Path("page.html").read_text()
+    with pytest.raises(KeyError) as again:
+        twice(work, replay=story.split('"')[-2])
+    assert again.value.__notes__[0].splitlines()[1:] == story.splitlines()[1:]
+    twice(work, without=["pause", "unknown"])
+
+
+def test_actors_share_a_folder_however_they_spell_it_but_no_random_numbers():
+    def draw(folder):
+        random.seed(42)
+        store = plimsoll.open_folder(folder).store("ids")
+        store.set("own", random.Random().random())
+        store.increment(str(random.random()))
+
+    @explore(faults=0)
+    def collide(t):
+        t.actor("a", draw, "./data/")
+        t.actor("b", draw, Path("data").absolute())
+        t.run()
+        assert next(plimsoll.open_folder("data").store("ids").items()).value == 2
+
+    collide()
+
+
+def example(page):
+    return re.search(r"```python\n(.*?)```", (ROOT / "docs" / page).read_text(), re.DOTALL)[1]
+
+
+def test_example_of_the_page_holds():
+    assert python(example("explore.md"), "test_seat_is_sold_once()").startswith("holds: ")
+
+
+def done(actors):
+    return sum(actor.state == "done" for actor in actors)
+
+
+@explore(preemptions=1, seconds=600)
+def test_first_example_counts_once(t):
+    actors = [t.actor(name, exec, EXAMPLES[0], {}) for name in "ab"]
+    t.run()
+    assert done(actors) <= plimsoll.open_folder("data").store("jobs").get("visits") <= 2
+
+
+@explore(preemptions=1, seconds=600)
+def test_transfer_keeps_the_sum(t, db):
+    for name in "ab":
+        t.actor(name, exec, EXAMPLES[1], {})
+    t.run()
+    assert sum(entry.value for entry in db.items(prefix="account:")) == 100
+
+
+@explore(preemptions=1, seconds=600)
+def test_updates_count_once_and_the_limit_expires(t, db):
+    actors = [t.actor(name, exec, example("calls.md"), {"store": db, "user": "u"}) for name in "ab"]
+    t.run()
+    time.sleep(60)
+    assert done(actors) <= len(db["tags"]) <= 2 and not db.has("requests:u")
+
+
+@explore(seconds=600)
+def test_tickets_are_sold_once(t):
+    app = {}
+    exec((ROOT / "examples/tickets/app.py").read_text(), app)
+    actors = [t.actor(name, app["book"], name) for name in "ab"]
+    t.run()
+    seats = [app["book"](name) for name in "ab"]
+    assert sorted(seats) == [1, 2] and all(actor.result in (None, seat) for actor, seat in zip(actors, seats, strict=True))

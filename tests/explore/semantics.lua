@@ -1,0 +1,101 @@
+-- What each fault can do, and what it can't.
+local explore, store, time = require("explore"), require("store"), require("time")
+local db, cache, replicas = store.get("app:deployments"), store.get("app:cache"), store.get("app:sessions")
+
+-- The body must fail with the fault, and hold with all others.
+local function needs(fault, name, body)
+  explore.test("[failed] " .. name, body)
+  explore.test(("[holds] %s, without %s"):format(name, fault), {without = {fault}}, body)
+end
+
+local function twice(t, ...)
+  local a, b = t:actor("a", ...), t:actor("b", ...)
+  t:run()
+  return a, b
+end
+
+needs("crash", "a variable is closed", function(t)
+  local is_closed
+  t:actor("a", function()
+    local _ <close> = setmetatable({}, {__close = function() is_closed = true end})
+    assert(db:set("k", 1))
+  end)
+  t:run()
+  collectgarbage()
+  assert(is_closed)
+end)
+
+needs("error", "a read has no error", function(t)
+  twice(t, function() assert(not select(2, db:has("k"))) end)
+end)
+
+needs("unknown", "a write that a read has missed never arrives", function(t)
+  local a = t:actor("a", function() return not db:set("k", 1) and not db:has("k") end)
+  t:run()
+  assert(not (a.result and db:has("k")))
+end)
+
+needs("stale", "a list has all keys", function(t)
+  local is_written
+  t:actor("a", function() is_written = replicas:set("k", 1) end)
+  t:actor("b", function() assert(#assert(replicas:list()).items == 1 or not is_written) end)
+  t:run()
+end)
+
+needs("pause", "a lock excludes", function(t)
+  local owner
+  twice(t, function()
+    local lock <close> = assert(db:lock("job", {ttl = 5}))
+    owner = lock:token()
+    t:step("work")
+    assert(owner == lock:token())
+  end)
+end)
+
+explore.test("[holds] is_held notices a lost lock, and a crash frees one", function(t)
+  local owner = 0
+  twice(t, function()
+    local lock <close> = assert(db:lock("job", {ttl = 5}))
+    assert(lock:token() > owner)
+    owner = lock:token()
+    assert(not lock:is_held() or owner == lock:token())
+  end)
+  assert(db:lock("job", {wait = 60}))
+end)
+
+explore.test("[holds] a replica never goes back", {faults = 2, without = {"unknown"}}, function(t)
+  replicas:set("k", 0)
+  t:actor("a", function() assert(assert(replicas:set("k", 1)) and assert(replicas:get("k")) == 1) end)
+  t:actor("b", function() assert(assert(replicas:get("k")) <= assert(replicas:get("k"))) end)
+  t:run()
+end)
+
+explore.test("[holds] increments count once", {faults = 2, without = {"crash", "pause"}}, function(t)
+  twice(t, db.increment, db, "n")
+  assert(db:get("n") == 2)
+end)
+
+explore.test("[holds] a memory store has no errors", function(t)
+  twice(t, function() assert(cache:set("k", 1) == true) end)
+end)
+
+explore.test("[holds] a watch reports an expiry, and then times out", {faults = 0}, function(t)
+  local start = time.now()
+  db:set("k", 1, 5)
+  twice(t, function()
+    local changes <close> = db:watch {}
+    assert(changes:next(9).events[1].key == "k" and time.now() == start + 5)
+    assert(not changes:next(9) and time.now() == start + 14)
+  end)
+end)
+
+explore.test("[holds] stores keep the limits of their kinds", {faults = 0}, function(t)
+  twice(t, t.step, t)
+  for _, other in ipairs {replicas, (store.get("app:records"))} do
+    assert(select(2, other:put("k", 1, {only_if_absent = true})):kind() == errors.INVALID)
+  end
+end)
+
+explore.test("[failed] a store's error without a fault", function(t)
+  twice(t, function() assert(db:get("missing")) end)
+end)

@@ -1,0 +1,182 @@
+//! `plimsoll explore`. In the files of `tests/explore`, the name of a test starts with its verdict.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use tempfile::tempdir;
+
+use crate::support::program::{Ran, finish, plimsoll, run};
+
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+const VISITS: &str = include_str!("../../examples/visits.lua");
+
+fn explore(file: &str, bug: Option<&str>) -> Ran {
+    let mut command = plimsoll(ROOT, &["explore", file]);
+    finish(command.envs(bug.map(|bug| ("PLIMSOLL_MUTANT", bug))), b"")
+}
+
+fn explore_text(source: &str, bug: Option<&str>) -> Ran {
+    let folder = tempdir().unwrap();
+    let file = folder.path().join("test.lua");
+    fs::write(&file, source).unwrap();
+    explore(file.to_str().unwrap(), bug)
+}
+
+fn check_verdicts(file: &str, bug: Option<&str>) -> Result<String, String> {
+    let ran = explore(&format!("tests/explore/{file}.lua"), bug);
+    let titles = Vec::from_iter(ran.stdout.lines().filter(|line| !line.starts_with(' ')));
+    assert!(titles.len() > 8 && ran.stderr.is_empty(), "{ran:?}");
+    let is_wrong =
+        |title: &&&str| !title.contains(&format!(": [{}] ", title.split(':').next().unwrap()));
+    match titles.iter().find(is_wrong) {
+        Some(title) => Err(format!("{title}\n{}", ran.stdout)),
+        None => Ok(ran.stdout),
+    }
+}
+
+fn check_hazards(bug: Option<&str>) -> Result<(), String> {
+    let text = check_verdicts("hazards", bug)?;
+    let limits = ["cut: the loop at hazards.lua:12", "uncaught after a fault: NotFound"];
+    limits.iter().all(|line| text.contains(line)).then_some(()).ok_or(text)
+}
+
+/// Enumerates the orders of the remaining calls of each actor.
+fn orders(calls: [u8; 3], order: &str, preemptions: usize) -> BTreeSet<String> {
+    let mut all = BTreeSet::from_iter((calls == [0; 3]).then(|| order.to_owned()));
+    let last = order.bytes().last().map(|digit| usize::from(digit - b'0'));
+    for actor in (0..3).filter(|actor| calls[*actor] > 0) {
+        let preempts = last.is_some_and(|last| last != actor && calls[last] > 0);
+        if let Some(left) = preemptions.checked_sub(preempts.into()) {
+            let mut rest = calls;
+            rest[actor] -= 1;
+            all.extend(orders(rest, &format!("{order}{actor}"), left));
+        }
+    }
+    all
+}
+
+fn check_orders(bug: Option<&str>) -> Result<(), String> {
+    for preemptions in [0, 1, 2, 9] {
+        let source = format!(
+            r#"local db = require("store").get("app:deployments")
+            require("explore").test("orders", {{faults = 0, preemptions = {preemptions}}}, function(t)
+              for actor, calls in ipairs {{3, 2, 2}} do
+                t:actor(actor, function() for n = 1, calls do db:set("k", n) io.write(actor - 1) end end)
+              end
+              t:run()
+              io.write("\n"):flush()
+            end)"#
+        );
+        let (text, expected) =
+            (explore_text(&source, bug).stdout, orders([3, 2, 2], "", preemptions));
+        let tried = BTreeSet::from_iter(text.lines().filter(|it| it.len() == 7).map(str::to_owned));
+        if tried != expected || !text.contains(&format!("holds: orders ({} runs)", expected.len()))
+        {
+            return Err(format!("not {} orders: {text}", expected.len()));
+        }
+    }
+    Ok(())
+}
+
+fn check_histories(bug: Option<&str>) -> Result<(), String> {
+    let text = explore("tests/explore/histories.lua", bug).stdout;
+    let histories = BTreeSet::from_iter(text.split("\n\n").filter(|it| it.starts_with('{')));
+    assert!(
+        histories.len() > 50 && text.contains("CONFLICT") && text.contains(r#""unknown""#),
+        "{text}"
+    );
+    histories.into_iter().try_for_each(|history| {
+        let ran = finish(&mut plimsoll(ROOT, &["check-history", "-"]), history.as_bytes());
+        assert!(ran.code < 2, "{history}\n{ran:?}");
+        (ran.code == 0).then_some(()).ok_or(ran.stdout)
+    })
+}
+
+#[test]
+fn wrong_programs_fail_and_their_fixes_hold() {
+    check_verdicts("cases", None).unwrap();
+}
+
+#[test]
+fn each_fault_has_its_effect_and_no_other() {
+    check_verdicts("semantics", None).unwrap();
+}
+
+#[test]
+fn escapes_are_errors_and_cut_loops_are_named() {
+    check_hazards(None).unwrap();
+}
+
+#[test]
+fn orders_are_those_of_a_plain_enumeration() {
+    assert_eq!(orders([3, 2, 2], "", 9).len(), 5040 / (6 * 2 * 2));
+    check_orders(None).unwrap();
+}
+
+#[test]
+fn histories_of_the_raft_store_are_linearizable() {
+    check_histories(None).unwrap();
+}
+
+#[test]
+fn concurrent_examples_of_the_manual_hold() {
+    check_verdicts("manual", None).unwrap();
+}
+
+#[cfg(deliberate_bugs)]
+#[test]
+fn every_mutant_of_the_scheduler_is_caught() {
+    for bug in plimsoll::mutant::EXPLORE.iter().map(|bug| Some(*bug)) {
+        let checked = check_orders(bug).and_then(|()| check_histories(bug));
+        let checked = checked.and_then(|()| check_verdicts("semantics", bug));
+        assert!(checked.and_then(|_| check_hazards(bug)).is_err(), "{bug:?} survives");
+    }
+}
+
+#[test]
+fn failure_is_told_as_in_the_manual_and_can_be_replayed_and_drawn() {
+    let folder = tempdir().unwrap();
+    fs::write(folder.path().join("visits.lua"), VISITS).unwrap();
+    let ran = run(&folder, &["explore", "visits.lua", "--page", "page.html"]);
+    let manual = fs::read_to_string(format!("{ROOT}/docs/explore.md")).unwrap();
+    assert!(ran.code == 1 && manual.contains(VISITS) && manual.contains(&ran.stdout), "{ran:?}");
+    assert!(fs::read_to_string(folder.path().join("page.html")).unwrap().contains("answer lost"));
+
+    let schedule = ran.stdout.split_whitespace().last().unwrap();
+    let replayed = run(&folder, &["explore", "visits.lua", "--replay", schedule]);
+    assert!(replayed.stdout.lines().skip(1).eq(ran.stdout.lines().skip(1)), "{replayed:?}");
+    assert_eq!(run(&folder, &["explore", "visits.lua", "--replay", "0.0"]).code, 2);
+}
+
+#[test]
+fn real_data_is_neither_read_nor_written() {
+    let folder = tempdir().unwrap();
+    let source = r#"local stores = {require("store").get("app:records"), (require("store").get("app:deployments"))}
+        local function write()
+          KV.namespace("n"):put("k", "test")
+          for _, db in ipairs(stores) do assert(not db:has("k") and db:set("k", "test")) end
+        end
+        write()
+        require("explore").test("\27[31m", {faults = 0}, function(t) t:actor("a", write) t:run() end)"#;
+    fs::write(folder.path().join("test.lua"), source).unwrap();
+    let ran = run(&folder, &["explore", "test.lua"]);
+    assert!(ran.code == 0 && !ran.stdout.contains('\x1b'), "{ran:?}");
+    assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
+
+    assert_eq!(run(&folder, &["set", "app:records", "k", "real"]).code, 0);
+    assert_eq!(run(&folder, &["explore", "test.lua"]).code, 0);
+    assert_eq!(run(&folder, &["get", "app:records", "k"]).stdout.trim(), "real");
+}
+
+#[test]
+fn file_without_a_valid_test_does_not_pass() {
+    for (source, cause) in [
+        (String::new(), "has no test"),
+        (VISITS.replace("faults = 1", "fault = 1"), "fault is no option"),
+        (VISITS.replace("faults = 1", "faults = -1"), "is no count"),
+        (VISITS.replace("faults = 1", "without = {'crush'}"), "is no fault"),
+    ] {
+        let ran = explore_text(&source, None);
+        assert!(ran.code == 2 && ran.stderr.contains(cause), "{ran:?}");
+    }
+}
