@@ -82,6 +82,11 @@ fn replaced_founder_refuses_calls_until_it_joins() {
         cluster.run(node);
     }
     cluster.become_one_cluster();
+    // Without a copy of the founder's replica, the others would wait for it to return.
+    cluster.wait(PATIENCE, || match cluster.cli_at([1], &["list", STORES[1]]) {
+        (true, _) => Ok(()),
+        (_, text) => Err(text),
+    });
 
     // Not even the first call after a start succeeds.
     cluster.erase(0);
