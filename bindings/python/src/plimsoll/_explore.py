@@ -260,7 +260,7 @@ def _search(native: _native.Explorer, name: str, page: Path | None, body: Callab
         _start_thread(thread)
 
     def seed(generator: random.Random, a: Any = None, version: int = 2) -> None:
-        _seed(generator, os.urandom(32) if a is None else a, version)
+        _seed(generator, numbers.randbytes(32) if a is None and run._caller() else a, version)
 
     with ExitStack() as undo:
         undo.enter_context(patch.object(random.Random, "seed", seed))
