@@ -150,6 +150,11 @@ impl RunningNode {
         if let Some(http) = &self.http {
             http.close().await;
         }
+        // The disk that has found a loss may not have told the node yet, which would then log no failure.
+        if let Some(loss) = self.locks.iter().find_map(FolderLock::loss) {
+            self.node.handle().fail(loss.what.clone()).await;
+            self.node.handle().stopped().await;
+        }
         self.node.close().await;
     }
 }
