@@ -2,6 +2,7 @@
 
 use crate::support::nodes;
 use std::net::SocketAddr;
+#[cfg(unix)]
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -468,6 +469,7 @@ async fn node_without_address_for_other_nodes_serves_clients() {
     let folder = tempfile::tempdir().unwrap();
     let secret_file = folder.path().join("secret");
     std::fs::write(&secret_file, "07".repeat(32)).unwrap();
+    #[cfg(unix)]
     std::fs::set_permissions(&secret_file, PermissionsExt::from_mode(0o600)).unwrap();
     let address: SocketAddr = nodes::free_address().parse().unwrap();
     let mut options = ClusterOptions::new("n1", folder.path().join("data"));

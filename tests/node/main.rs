@@ -45,8 +45,10 @@ mod silent_network;
 mod transport;
 mod transport_attacks;
 mod transport_idle;
+#[cfg(unix)]
 mod two_clusters;
 mod unknown_outcomes;
+#[cfg(unix)]
 mod upgrade;
 #[cfg(unix)]
 mod workers;

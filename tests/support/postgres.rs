@@ -51,6 +51,7 @@ impl Server {
             .expect("this test needs PostgreSQL; install its server (Debian: postgresql)");
         let user = unprivileged_user();
         let folder = tempfile::Builder::new().prefix("plimsoll-pg-").tempdir().unwrap().keep();
+        #[cfg(unix)]
         if let Some((_, uid, gid)) = user {
             std::os::unix::fs::chown(&folder, Some(uid), Some(gid)).unwrap();
         }

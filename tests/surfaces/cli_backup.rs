@@ -1,6 +1,7 @@
 //! Tests `plimsoll backup` with a node that does not carry out all requests.
 
 use std::fs;
+#[cfg(unix)]
 use std::os::unix::fs::PermissionsExt as _;
 
 use crate::support::false_node::FalseNode;
@@ -24,6 +25,7 @@ async fn backup_fails_if_the_node_does_not_send_its_crdt_stores() {
     let folder = tempfile::tempdir().unwrap();
     let secret = folder.path().join("secret");
     fs::write(&secret, "07".repeat(32)).unwrap();
+    #[cfg(unix)]
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o600)).unwrap();
     let mut backup = plimsoll(&folder, &["backup", "b.plimsoll", "--cluster", &node.address]);
     backup.args(["--secret-file", "secret"]);

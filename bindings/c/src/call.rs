@@ -7,12 +7,13 @@ use std::any::Any;
 use std::future::pending;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::task::{Context, Poll, Wake, Waker};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 use std::{process, ptr};
 
 use plimsoll::error::{Error, ErrorKind, Outcome, Result};
-use plimsoll_bindings::Owned;
+use plimsoll_bindings::{Owned, WakeUp};
 use tokio::sync::watch;
 
 use crate::error::{export, plimsoll_error_t};
@@ -137,29 +138,14 @@ pub fn or_default<T: Default>(body: impl FnOnce() -> T) -> T {
 /// Blocks until a future is ready. Unlike tokio's `block_on`, this needs no thread-local storage,
 /// so it also works in an `atexit` handler, and leaves nothing allocated.
 pub fn wait<F: Future>(future: F) -> F::Output {
-    let signal = Arc::new(Signal::default());
-    let waker = Waker::from(Arc::clone(&signal));
+    let wake_up = Arc::new(WakeUp::default());
+    let waker = Waker::from(Arc::clone(&wake_up));
     let mut future = pin!(future);
     loop {
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             return output;
         }
-        let is_set = signal.is_set.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_set = signal.changed.wait_while(is_set, |is_set| !*is_set);
-        *is_set.unwrap_or_else(PoisonError::into_inner) = false;
-    }
-}
-
-#[derive(Default)]
-struct Signal {
-    is_set: Mutex<bool>,
-    changed: Condvar,
-}
-
-impl Wake for Signal {
-    fn wake(self: Arc<Self>) {
-        *self.is_set.lock().unwrap_or_else(PoisonError::into_inner) = true;
-        self.changed.notify_one();
+        wake_up.wait(Duration::MAX);
     }
 }
 

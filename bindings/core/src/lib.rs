@@ -3,6 +3,7 @@
 
 mod signals;
 mod source;
+mod wake_up;
 mod warnings;
 mod watch;
 
@@ -16,6 +17,7 @@ use tokio::runtime::Handle;
 
 pub use signals::block_signals;
 pub use source::{IGNORED_CONFIG, Source};
+pub use wake_up::WakeUp;
 pub use warnings::{Hook, set_hook};
 pub use watch::SharedWatch;
 

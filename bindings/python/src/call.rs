@@ -7,12 +7,11 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use plimsoll::error::{Error, Outcome, Result};
 use plimsoll::store::explorer::Explorer;
-use plimsoll_bindings::Owned;
+use plimsoll_bindings::{Owned, WakeUp};
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PySystemExit;
 use pyo3::intern;
@@ -116,7 +115,8 @@ impl Call {
 
     /// Runs the work on this thread. If signals are due before it is done, it goes on in the engine.
     fn run_briefly(&mut self) -> Result<Poll<Reply>> {
-        let waker = Waker::from(Arc::new(Unpark(thread::current())));
+        let wake_up = Arc::new(WakeUp::default());
+        let waker = Waker::from(Arc::clone(&wake_up));
         let mut deadline = None;
         loop {
             if let Poll::Ready(reply) = self.poll_once(&waker) {
@@ -124,7 +124,7 @@ impl Call {
             }
             let now = Instant::now();
             match deadline.get_or_insert(now + SIGNAL_DELAY_MAX).checked_duration_since(now) {
-                Some(rest) => thread::park_timeout(rest),
+                Some(rest) => wake_up.wait(rest),
                 None => return self.spawn().map(|()| Poll::Pending),
             }
         }
@@ -229,14 +229,6 @@ impl AbortOnDrop {
 impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
-    }
-}
-
-struct Unpark(Thread);
-
-impl Wake for Unpark {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
     }
 }
 

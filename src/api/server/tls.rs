@@ -24,7 +24,8 @@ use crate::stores::config::TlsFiles;
 /// Command for a key and a certificate that all common clients accept. `docs/grpc.md` shows it too.
 const NEW_CERTIFICATE: &str = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
     -days 365 -subj /CN=localhost -addext subjectAltName=DNS:localhost,IP:127.0.0.1 \
-    -addext basicConstraints=critical,CA:FALSE -keyout server.key -out server.crt";
+    -addext basicConstraints=critical,CA:FALSE -addext extendedKeyUsage=serverAuth \
+    -keyout server.key -out server.crt";
 
 /// Identifier of the algorithm with which an encrypted key in DER starts.
 const PBES2: [u8; 9] = [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x05, 0x0d];

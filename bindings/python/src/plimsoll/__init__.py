@@ -5,6 +5,7 @@
 """
 
 import os
+import sys
 from types import ModuleType
 from typing import TYPE_CHECKING
 
@@ -41,7 +42,8 @@ def _import_types() -> ModuleType:
 
 
 # A child would wait for ever for an import that another thread of its parent has begun.
-os.register_at_fork(before=_import_types)
+if sys.platform != "win32":
+    os.register_at_fork(before=_import_types)
 
 if TYPE_CHECKING:
     from ._explore import Run, Undecided, explore

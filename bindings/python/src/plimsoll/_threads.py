@@ -59,4 +59,5 @@ def flush_log() -> None:
             writing.release()
 
 
-os.register_at_fork(after_in_child=own_threads.clear)
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=own_threads.clear)
