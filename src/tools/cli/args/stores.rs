@@ -263,7 +263,7 @@ pub struct WatchArgs {
 pub struct LockArgs {
     #[command(flatten)]
     pub location: LocationArgs,
-    /// The id of a Raft store, such as app:deployments
+    /// The id of a Raft store, such as app:deployments, or of an SQL store with versions
     #[arg(value_parser = Target::parser())]
     pub store: Target,
     /// The key of the lock; write one that starts with a dash with --key-hex
