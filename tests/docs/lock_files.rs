@@ -39,3 +39,14 @@ fn lock_files_agree_on_the_dependencies_of_the_engine() {
         assert!(others.is_empty(), "run `cargo update --precise` in {workspace}: {others:?}");
     }
 }
+
+#[test]
+fn all_packages_have_the_same_version() {
+    let crates = ["bindings", "models", "sim", "web"].map(|it| format!("{it}/Cargo.toml"));
+    let packages = ["bindings/node", "web"].map(|it| format!("{it}/package.json"));
+    for file in crates.iter().chain(&packages) {
+        let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap();
+        let line = text.lines().find(|it| it.trim_matches([' ', '"']).starts_with("version"));
+        assert_eq!(quoted(line.unwrap()).last(), Some(&env!("CARGO_PKG_VERSION")), "{file}");
+    }
+}

@@ -36,7 +36,21 @@
  */
 
 /** @type {{ Engine: new (callback: Callback) => Engine, subscribe(thread: number, callback: Callback): void } & Constants} */
-// @ts-expect-error TypeScript can't read an addon.
-const addon = require("../plimsoll.node");
+const addon = load();
+
+/** A package that was built from a clone contains the addon. A released one has a package for each platform. */
+function load() {
+  const ending = process.platform === "linux" ? "-gnu" : process.platform === "win32" ? "-msvc" : "";
+  const name = `plimsoll-kv-${process.platform}-${process.arch}${ending}`;
+  // @ts-expect-error TypeScript can't read an addon.
+  for (const attempt of [() => require("../plimsoll.node"), () => require(name)]) {
+    try {
+      return attempt();
+    } catch (error) {
+      if (/** @type {NodeJS.ErrnoException} */ (error).code !== "MODULE_NOT_FOUND") throw error;
+    }
+  }
+  throw new Error(`plimsoll-kv lacks its engine; install ${name}, or on another platform run npm pack in a clone of Plimsoll`);
+}
 
 module.exports = { addon };
