@@ -113,7 +113,7 @@ impl std::fmt::Debug for LocalServer {
     }
 }
 
-#[cfg(all(test, unix))]
+#[cfg(test)]
 mod tests {
     use tokio::time::Instant;
 

@@ -1,13 +1,16 @@
 //! Connections between the processes on one computer, over a Unix socket.
 //!
 //! They use the same handshake and frames as TCP connections. The mode of the socket's file decides
-//! who may connect, so their secret is public. Systems without Unix sockets get `Unsupported`.
+//! who may connect, so their secret is public. Windows has a stand-in, and other systems get `Unsupported`.
 #![cfg_attr(
     not(feature = "store"),
     allow(dead_code, unused_imports, reason = "only an engine listens")
 )]
 
-use std::io;
+#[cfg(all(windows, not(madsim)))]
+#[path = "windows.rs"]
+mod system;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -23,13 +26,16 @@ pub(crate) use system::{Listener, is_listening};
 /// Start of a client's address that names a socket. An absolute path follows.
 const PREFIX: &str = "unix:";
 
-/// Secret of all these connections.
+/// Connection before its handshake, and the secret for that.
+type Stream = (TcpStream, Secret);
+
+/// Secret of all Unix sockets.
 pub(crate) const SECRET: Secret = Secret::from_bytes([0; 32]);
 
 /// Returns the address of a socket for a client, or None if the system has no such sockets or the path
 /// is not UTF-8.
 pub(crate) fn address_of(socket: &Path) -> Option<String> {
-    let socket = std::path::absolute(socket).ok().filter(|_| cfg!(unix))?;
+    let socket = std::path::absolute(socket).ok().filter(|_| cfg!(any(unix, windows)))?;
     Some(format!("{PREFIX}{}", socket.to_str()?))
 }
 
@@ -44,14 +50,15 @@ pub(crate) async fn connect(
     timeout: Duration,
 ) -> Result<Connection, TransportError> {
     let connect_in = |format| async move {
-        let stream = system::dial(socket).await.map_err(|error| TransportError::Unreachable {
-            address: socket.display().to_string(),
-            why: error.to_string(),
-        })?;
+        let (stream, secret) =
+            system::dial(socket).await.map_err(|error| TransportError::Unreachable {
+                address: socket.display().to_string(),
+                why: error.to_string(),
+            })?;
         let file = stream.as_raw_fd();
         let (reader, writer) = split(stream);
         let connection =
-            handshake::initiate_for_format(format, reader, writer, &SECRET, greeting, timeout);
+            handshake::initiate_for_format(format, reader, writer, &secret, greeting, timeout);
         Ok(connection.await?.marked(file))
     };
     match connect_in(NEWEST_FORMAT).await {
@@ -61,25 +68,26 @@ pub(crate) async fn connect(
 }
 
 pub(crate) async fn accept(
-    stream: TcpStream,
+    (stream, secret): Stream,
     greeting: &Greeting,
     timeout: Duration,
 ) -> Result<Connection, TransportError> {
     let file = stream.as_raw_fd();
     let (reader, writer) = split(stream);
-    Ok(handshake::respond(reader, writer, &SECRET, greeting, timeout).await?.marked(file))
+    Ok(handshake::respond(reader, writer, &secret, greeting, timeout).await?.marked(file))
 }
 
 #[cfg(all(unix, not(madsim)))]
 mod system {
     use std::fs::{self, File, Permissions};
+    use std::io;
     use std::os::fd::AsRawFd as _;
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown};
 
     use socket2::{Domain, SockAddr, Socket, Type};
     use tokio::net::UnixListener;
 
-    use super::{Path, PathBuf, TcpStream, io};
+    use super::{Path, PathBuf, SECRET, Stream, TcpStream};
     use crate::adapters::fork::Marked;
     use crate::core::types::limits::CONNECTIONS_MAX;
 
@@ -105,7 +113,7 @@ mod system {
             Ok(Self { listener, path: path.to_owned(), inode: fs::metadata(path)?.ino() })
         }
 
-        pub(crate) async fn accept(&self) -> io::Result<TcpStream> {
+        pub(crate) async fn accept(&self) -> io::Result<Stream> {
             to_stream(self.listener.accept().await?.0.into_std()?.into())
         }
     }
@@ -153,7 +161,7 @@ mod system {
         connect(path).map_or_else(|error| error.kind() == io::ErrorKind::WouldBlock, |_| true)
     }
 
-    pub(super) async fn dial(path: &Path) -> io::Result<TcpStream> {
+    pub(super) async fn dial(path: &Path) -> io::Result<Stream> {
         to_stream(connect(path)?)
     }
 
@@ -171,8 +179,8 @@ mod system {
     }
 
     /// Gives a socket the type of all connections. Reading and writing are the same for each family.
-    fn to_stream(socket: Socket) -> io::Result<TcpStream> {
-        TcpStream::from_std(socket.into())
+    fn to_stream(socket: Socket) -> io::Result<Stream> {
+        Ok((TcpStream::from_std(socket.into())?, SECRET))
     }
 
     /// Calls a function with the address of a path.
@@ -192,9 +200,11 @@ mod system {
 
 #[cfg(simulated)]
 mod system {
+    use std::io;
+
     use tokio::sync::{Mutex, mpsc};
 
-    use super::{Path, TcpStream, io};
+    use super::{Path, SECRET, Stream};
     use crate::adapters::system::current;
 
     pub(crate) struct Listener(Mutex<mpsc::UnboundedReceiver<TcpStream>>);
@@ -204,8 +214,8 @@ mod system {
             Ok(Self(current()?.listen(path).into()))
         }
 
-        pub(crate) async fn accept(&self) -> io::Result<TcpStream> {
-            self.0.lock().await.recv().await.ok_or(io::ErrorKind::NotConnected.into())
+        pub(crate) async fn accept(&self) -> io::Result<Stream> {
+            Ok((self.0.lock().await.recv().await.ok_or(io::ErrorKind::NotConnected)?, SECRET))
         }
     }
 
@@ -213,15 +223,17 @@ mod system {
         current().is_ok_and(|system| system.dial(path).is_ok())
     }
 
-    pub(super) async fn dial(path: &Path) -> io::Result<TcpStream> {
+    pub(super) async fn dial(path: &Path) -> io::Result<Stream> {
         let connection = current()?.dial(path)?;
-        connection.await
+        Ok((connection.await?, SECRET))
     }
 }
 
-#[cfg(not(any(simulated, all(unix, not(madsim)))))]
+#[cfg(not(any(simulated, all(any(unix, windows), not(madsim)))))]
 mod system {
-    use super::{Path, TcpStream, io};
+    use std::io;
+
+    use super::{Path, Stream};
 
     pub(crate) enum Listener {}
 
@@ -230,7 +242,7 @@ mod system {
             Err(io::ErrorKind::Unsupported.into())
         }
 
-        pub(crate) async fn accept(&self) -> io::Result<TcpStream> {
+        pub(crate) async fn accept(&self) -> io::Result<Stream> {
             match *self {}
         }
     }
@@ -239,7 +251,7 @@ mod system {
         false
     }
 
-    pub(super) async fn dial(_: &Path) -> io::Result<TcpStream> {
+    pub(super) async fn dial(_: &Path) -> io::Result<Stream> {
         Err(io::ErrorKind::Unsupported.into())
     }
 }
