@@ -99,3 +99,11 @@ end)
 explore.test("[failed] a store's error without a fault", function(t)
   twice(t, function() assert(db:get("missing")) end)
 end)
+
+explore.test("[failed] an invalid call after a fault", function(t)
+  assert(db:set("name", "text"))
+  t:actor("a", function()
+    if not db:set("k", 1) then assert(db:increment("name")) end
+  end)
+  t:run()
+end)

@@ -6,13 +6,14 @@ local create, resume, isyieldable = table.unpack(raw)
 local locate, poll, next_actor = native.locate, native.poll, native.next_actor
 local getinfo, sethook, yield = debug.getinfo, debug.sethook, coroutine.yield
 local error, next, pcall, select, tostring, type, xpcall = error, next, pcall, select, tostring, type, xpcall
+local has_kind, INVALID = errors.is, errors.INVALID
 local OWN = {[getinfo(1, "S").source] = true, ["=[C]"] = true}
 
 local tests = {}
 -- The actors of the current run, which is nil while the file loads, and the one that has the processor.
 local actors, current
 local turns, is_told = 0, false
--- The errors that a store has returned.
+-- The errors of stores that a fault can explain.
 local from_store = setmetatable({}, {__mode = "k"})
 
 local function reject(problem)
@@ -59,7 +60,7 @@ local function await(call)
       if problem then error(problem, 0) end
     end
     local result, err = poll(call)
-    if err ~= nil then from_store[err] = true end
+    if err ~= nil then from_store[err] = not has_kind(err, INVALID) end
     if result ~= UNSETTLED or err ~= nil then return result, err end
   end
 end
