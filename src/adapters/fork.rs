@@ -8,7 +8,7 @@
 //! 3. The child closes each file with a [`Mark`]. Otherwise it would keep the parent's folder lock
 //!    and ports after the parent has ended.
 //!
-//! The lists for this are the only global state of Plimsoll. Threads lock them only inside a delay,
+//! The lists for this are global. Threads lock them only inside a delay,
 //! so the child finds them unlocked.
 #![allow(dead_code, reason = "each feature needs another part")]
 

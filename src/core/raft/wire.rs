@@ -186,7 +186,7 @@ pub(super) const CONF_CHANGE: Nesting = Nesting(&[(2, FLAT)]);
 
 /// Rejects protobuf's groups, which Raft does not use.
 ///
-/// The parser skips them by a recursion without a limit, and would overflow the stack (RUSTSEC-2024-0437).
+/// This is a precaution: RUSTSEC-2024-0437 reports that nested groups overflow the parser's stack.
 pub(super) fn check_protobuf(bytes: Bytes, nesting: &Nesting) -> Decoded<()> {
     const FIELD: &str = "a field of a message of Raft";
     let mut reader = Reader::new(bytes);

@@ -38,8 +38,8 @@ pub fn run(command: &str, arguments: &[OsString]) -> Exit {
     };
     let message = match error.kind() {
         io::ErrorKind::NotFound => format!(
-            "{program} is not installed; in a clone of Plimsoll, run PLIMSOLL_BUGS=all cargo install \
-             --locked --path {command}"
+            "{program} is not installed; put the folder of a release's archive on the PATH or, in a \
+             clone of Plimsoll, run PLIMSOLL_BUGS=all cargo install --locked --path {command}"
         ),
         _ => format!("{program} can't be started: {error}"),
     };
