@@ -33,6 +33,10 @@ fn main() {
     {
         println!("cargo::rustc-env=PLIMSOLL_COMMIT={commit}");
     }
+    // A static program loads no modules, and some linkers for it reject the argument.
+    if env::var("CARGO_CFG_TARGET_FEATURE").is_ok_and(|features| features.contains("crt-static")) {
+        return;
+    }
     // Only Lua's symbols: with -rdynamic the linker would keep every public function of every crate.
     let argument = match env::var("CARGO_CFG_TARGET_OS").as_deref() {
         Ok("macos") => "-Wl,-exported_symbol,_lua*",
