@@ -204,7 +204,7 @@ mod system {
 
     use tokio::sync::{Mutex, mpsc};
 
-    use super::{Path, SECRET, Stream};
+    use super::{Path, SECRET, Stream, TcpStream};
     use crate::adapters::system::current;
 
     pub(crate) struct Listener(Mutex<mpsc::UnboundedReceiver<TcpStream>>);
