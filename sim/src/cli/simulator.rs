@@ -158,6 +158,12 @@ pub(super) fn summarize<S: Simulator>(
     for gap in &gaps {
         println!("{gap}");
     }
+    if simulator.options().mutant.is_some() && totals.first_violation.is_none() {
+        eprintln!(
+            "No run has caught the bug. If --mutants --list names it, try more seeds; otherwise \
+             another suite tests its code."
+        );
+    }
     println!("{}", totals.summary(start.elapsed(), simulator.options().json));
     let Totals { runs, first_violation, .. } = *totals;
     let has_failed = first_violation.is_some() || !gaps.is_empty();
