@@ -50,7 +50,7 @@ function load() {
       if (/** @type {NodeJS.ErrnoException} */ (error).code !== "MODULE_NOT_FOUND") throw error;
     }
   }
-  throw new Error(`plimsoll-kv lacks its engine; install ${name}, or on another platform run npm pack in a clone of Plimsoll`);
+  throw new Error(`plimsoll-kv lacks its engine; install the release's file ${name}-*.tgz too, or run npm pack in a clone of Plimsoll`);
 }
 
 module.exports = { addon };
