@@ -30,7 +30,7 @@ import plimsoll
 sys.path.append(str(Path(__file__).resolve().parent.parent / "conformance"))
 from cluster import write_configs  # noqa: E402
 
-ROUNDS = 5
+ROUNDS = 15
 SECONDS = 1.0
 KEYS = [f"user:{number:06}" for number in range(1000)]
 VALUE = {"name": "Ada Lovelace", "visits": 42, "tags": ["admin", "beta"], "note": "x" * 200}
