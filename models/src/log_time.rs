@@ -7,6 +7,9 @@
 //! all clocks, as in a sleep, or on none, as in a paused virtual machine. The leader learns of the
 //! other clocks only at a tick. Any voter can become the leader, with the vote of any other one.
 //!
+//! The write stands for a put with a TTL and for one with an exact deadline. An update reads the entry
+//! right after it, and may write it back in any later state.
+//!
 //! # Left out
 //! - Drift, delayed messages, entries that don't commit, and changes of voters.
 //! - More than two downtimes with skewed clocks. Each can make an entry late by the skew again, which
@@ -35,6 +38,8 @@ const CLOCK_BOUND_MS: u64 = 10_000;
 const ERRORS_MS: [i64; 3] = [0, -120_000, 120_000];
 /// Length of a sleep or pause.
 const GAP_MS: u64 = 60_000;
+/// Time from the write to a deadline. No run lasts that long.
+const LIFE_MS: u64 = 3_600_000;
 
 /// Limits for the events of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -81,6 +86,8 @@ const LOG_TIME_ALONE: &str = "log-time-alone";
 
 const LASTING: &str = "lasting";
 const PUNCTUAL: &str = "punctual";
+const EXACT: &str = "exact";
+const KEPT: &str = "kept";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
@@ -131,6 +138,10 @@ struct Entry {
     is_beyond_all_clocks: bool,
     /// True if the leader has known at the write that all clocks are right, and log time not ahead.
     was_settled: bool,
+    /// Lag with which an update has read the entry.
+    read_lag_ms: i64,
+    /// Life that the write has taken from an exact deadline. None once most clocks were wrong.
+    shortened_ms: Option<i64>,
 }
 
 impl State {
@@ -165,13 +176,42 @@ impl State {
         self.last_timestamp = self.clock.timestamp(self.now());
     }
 
+    /// Returns the deadline in log time that a put would get now, or None if it would wait.
+    fn stored_deadline(
+        &self,
+        deadline: UnixMillis,
+        kept: Option<UnixMillis>,
+    ) -> Option<UnixMillis> {
+        let logged = self.clock.logged_deadline(deadline, kept, &self.wall_clocks(), self.now())?;
+        Some(UnixMillis(logged.0.saturating_sub_signed(self.clock.lag_ms)))
+    }
+
+    /// Returns by how many milliseconds an update would move the entry's deadline if it wrote now.
+    fn moved_ms(&self, entry: Entry) -> u64 {
+        let kept = entry.timestamp.after(LIFE_MS);
+        let read = UnixMillis(kept.0.saturating_add_signed(entry.read_lag_ms));
+        self.stored_deadline(read, Some(kept)).map_or(0, |stored| stored.0.abs_diff(kept.0))
+    }
+
+    /// Returns true if a majority of the clocks is right, also in the leader's last readings.
+    fn are_most_clocks_right(&self) -> bool {
+        let is_right = |node: &usize| {
+            self.errors_ms[*node] == 0 && self.known_errors_ms[*node].is_none_or(|it| it == 0)
+        };
+        2 * self.nodes().filter(is_right).count() > self.nodes().count()
+    }
+
     fn after(mut self, event: Event) -> Option<Self> {
         let spend = |left: &mut u8| left.checked_sub(1).map(|rest| *left = rest);
         match event {
             Event::Write if self.entry.is_some() => return None,
             Event::Write => {
                 self.append(!self.clock.fits_own_clock(self.now()));
+                let stored = self.stored_deadline(UnixMillis(self.true_ms + LIFE_MS), None);
+                let due = self.last_timestamp.after(LIFE_MS);
                 self.entry = Some(Entry {
+                    read_lag_ms: self.clock.lag_ms,
+                    shortened_ms: stored.map(|it| due.0.cast_signed() - it.0.cast_signed()),
                     timestamp: self.last_timestamp,
                     written_ms: self.true_ms,
                     has_right_clocks: true,
@@ -215,7 +255,9 @@ impl State {
         }
         let are_clocks_right = self.nodes().all(|node| self.errors_ms[node] == 0);
         let is_none_ahead = self.nodes().all(|node| self.errors_ms[node] <= 0);
+        let are_most_right = self.are_most_clocks_right();
         if let Some(entry) = &mut self.entry {
+            entry.shortened_ms = entry.shortened_ms.filter(|_| are_most_right);
             entry.has_right_clocks &= are_clocks_right;
             entry.is_beyond_all_clocks &= is_none_ahead;
         }
@@ -239,7 +281,7 @@ pub struct LogTimeModel {
 
 impl LogTimeModel {
     /// Checks an invariant, which gets the entry, how early it would expire, and the allowed error.
-    fn holds(&self, name: &str, state: &State, check: fn(Entry, i64, i64) -> bool) -> bool {
+    fn holds(&self, name: &str, state: &State, check: impl Fn(Entry, i64, i64) -> bool) -> bool {
         let is_checked = self.bug.is_none_or(|bug| Self::mutant_test(bug).violates == name);
         let skew_ms = i64::from(self.bounds.skew * self.bounds.peers) * 1_000;
         let allowed_ms = skew_ms + RAFT_LAG_TOLERANCE_MS.cast_signed();
@@ -300,6 +342,15 @@ impl Model for LogTimeModel {
                     -early_ms <= allowed_ms || !(entry.has_right_clocks && entry.was_settled)
                 })
             }),
+            Property::always(EXACT, |model: &Self, state| {
+                model.holds(EXACT, state, |entry, early_ms, allowed_ms| {
+                    entry.shortened_ms.is_none_or(|it| it + early_ms <= allowed_ms)
+                })
+            }),
+            Property::always(KEPT, |model: &Self, state| {
+                EngineBug::activate(model.bug);
+                model.holds(KEPT, state, |entry, _, _| state.moved_ms(entry) == 0)
+            }),
             Property::sometimes(
                 "an entry lives under right clocks and a lag",
                 |_, state: &State| {
@@ -344,6 +395,14 @@ impl ModelGroup for LogTimeModel {
             name: PUNCTUAL,
             meaning: "once the clocks are right, sleep and downtime count towards a new entry's TTL",
         },
+        Invariant {
+            name: EXACT,
+            meaning: "a minority of wrong clocks never makes an exact deadline early",
+        },
+        Invariant {
+            name: KEPT,
+            meaning: "an update keeps the deadline in log time, whatever the clocks do",
+        },
     ];
 
     const MUTANTS: &'static [MutantTest<EngineBug, Bounds>] = &[
@@ -352,6 +411,9 @@ impl ModelGroup for LogTimeModel {
         EngineBug("negative-lag-counts-at-an-election").violates(LASTING, LOG_TIME_ALONE, ALONE, 4),
         EngineBug("lag-is-never-lowered").violates(PUNCTUAL, LOG_TIME_ALONE, ALONE, 7),
         EngineBug("downtime-does-not-count").violates(PUNCTUAL, LOG_TIME_ALONE, ALONE, 3),
+        EngineBug("exact-deadline-trusts-the-lag").violates(EXACT, LOG_TIME, THREE, 2),
+        EngineBug("deadline-follows-the-own-clock").violates(EXACT, LOG_TIME, THREE, 3),
+        EngineBug("kept-deadline-is-a-time-of-day").violates(KEPT, LOG_TIME, THREE, 3),
     ];
 
     fn for_search(bug: Option<EngineBug>, bounds: Bounds) -> Self {
@@ -384,6 +446,16 @@ impl ModelGroup for LogTimeModel {
             }
             if let Some(early_ms) = after.entry.map(|it| after.early_ms(it)).filter(|it| *it != 0) {
                 text += &format!("; the entry's life is off by {} ms", -early_ms);
+            }
+            match (violated, after.entry) {
+                (EXACT, Some(Entry { shortened_ms: Some(ms @ 1..), .. })) => {
+                    text += &format!("; an exact deadline is stored {ms} ms early");
+                }
+                (KEPT, Some(entry)) if after.moved_ms(entry) > 0 => {
+                    text +=
+                        &format!("; an update moves the deadline by {} ms", after.moved_ms(entry));
+                }
+                _ => {}
             }
             lines.push(step_line(number, &text));
         }

@@ -40,7 +40,7 @@ pub enum Next {
 pub fn put_options(seen: Option<&Entry>, expiry: Expiry, now: UnixMillis) -> PutOptions {
     let ttl = match (expiry, seen) {
         (Expiry::Keep(_), Some(entry)) => {
-            entry.expires_at.map(|deadline| Ttl::until(deadline, now))
+            entry.expires_at.map(|deadline| Ttl::until(deadline, now).kept())
         }
         (Expiry::Keep(ttl) | Expiry::Replace(ttl), _) => ttl,
     };

@@ -15,7 +15,8 @@ use crate::helpers::transport::RawPeer;
 use crate::support::nodes::{Nodes, PATIENCE, STALL, Wall, open, value_of, write};
 use crate::support::wait::eventually;
 use plimsoll::clock::Clock;
-use plimsoll::entry::{Condition, Key, Ttl};
+use plimsoll::cluster::{ClusterAccess, ClusterSession};
+use plimsoll::entry::{Condition, Key, PutOptions, Ttl};
 use plimsoll::error::ErrorKind;
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{Action, Command, QualifiedKey, Write};
@@ -24,6 +25,7 @@ use plimsoll::node::{ClusterNode, NetworkOptions, NodeOptions, RandomNumbers};
 use plimsoll::protocol::Phase;
 use plimsoll::raft::{BootstrapStatus, ClusterId, Member, RaftId, Request, Role as RaftRole};
 use plimsoll::storage_fs::FsDisk;
+use plimsoll::store::{RaftStore, StoreHandle};
 use plimsoll::transport::{Connection, Greeting, Role, TransportError, connect};
 use plimsoll::value::{Encoded, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -221,6 +223,43 @@ async fn clock_wrong_by_an_hour_expires_no_entry_early() {
         let machine = nodes.handle(good).read(PATIENCE).await.unwrap();
         assert_eq!(value_of(&machine, "long"), Some(Value::from("v")), "{off_ms}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deadline_holds_when_one_clock_is_ahead_and_another_node_is_down() {
+    let mut nodes = Nodes::places(3, 3);
+    for (place, off_ms) in [0, 0, 3_600_000].into_iter().enumerate() {
+        let options = NodeOptions { clock: Arc::new(Wall(off_ms)), ..nodes.options(place) };
+        nodes.start_with(place, options).await;
+    }
+    nodes.wait_for_bootstrap().await;
+    nodes.stop(1).await;
+    let before = eventually("the lag follows the wrong clock", async || {
+        nodes.handle(0).read(PATIENCE).await.ok().filter(|machine| machine.lag_ms() > 3_000_000)
+    })
+    .await;
+    let session = ClusterSession::new(ClusterAccess::Node(nodes.handle(0).clone()));
+    let store = RaftStore::new(session.into(), Keyspace::new("s").unwrap());
+    let store = StoreHandle::new("app:s", Arc::new(store));
+    let deadline = async || nodes.handle(0).read(PATIENCE).await.unwrap().next_deadline().unwrap();
+
+    let now = Wall(0).now();
+    store.set("n", 1, Some(Ttl::until(now.after(1_800_000), now))).await.unwrap();
+    let first = deadline().await;
+    assert!((1_799_000..1_900_000).contains(&(first.0 - before.log_time().0)), "{first:?}");
+
+    // An older client keeps a deadline by repeating the time of day that it has read.
+    let entry = store.entry("n").await.unwrap().unwrap();
+    let ttl = entry.expires_at.map(|it| Ttl::until(it, now));
+    store
+        .put("n", 2, PutOptions { ttl, condition: Condition::Version(entry.version) })
+        .await
+        .unwrap();
+    let repeated = deadline().await;
+    assert!(repeated.0.abs_diff(first.0) < 100_000, "{first:?} becomes {repeated:?}");
+
+    assert_eq!(store.increment("n", 1, Default::default()).await.unwrap(), 3);
+    assert_eq!(deadline().await, repeated);
 }
 
 fn peer(cluster: Option<ClusterId>) -> Greeting {

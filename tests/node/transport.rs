@@ -400,7 +400,7 @@ async fn different_protocol_versions_are_reported_over_tcp() {
         answer
     };
     let (answer, refused) = tokio::join!(newer, acceptor);
-    assert_eq!(answer, b"PLIMSOLL\x03");
+    assert_eq!(answer, b"PLIMSOLL\x04");
     assert_eq!(refused, TransportError::Version { peer: 9 });
 }
 

@@ -63,7 +63,7 @@ async fn both_sides_report_different_protocol_versions() {
     };
     let newer = async { timeout(LONG / 2, newer).await.expect("the answer has an end") };
     let (answer, refused) = tokio::join!(newer, accepted(other));
-    assert_eq!(answer, b"PLIMSOLL\x03");
+    assert_eq!(answer, b"PLIMSOLL\x04");
     assert_eq!(refused.unwrap_err(), TransportError::Version { peer: 9 });
 
     // To an opener.
@@ -72,7 +72,7 @@ async fn both_sides_report_different_protocol_versions() {
     let error = opened(one).await.unwrap_err();
     assert_eq!(error, TransportError::Version { peer: 9 });
     let text = error.to_string();
-    assert!(text.contains("version 9") && text.contains("this program version 3"), "{text}");
+    assert!(text.contains("version 9") && text.contains("this program version 4"), "{text}");
 }
 
 #[tokio::test(start_paused = true)]

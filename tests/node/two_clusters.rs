@@ -2,6 +2,10 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::time::Duration;
+
+use plimsoll::client::Client;
+use plimsoll::protocol::Phase;
 
 use crate::support::processes::{PATIENCE, Processes};
 
@@ -181,6 +185,76 @@ fn restored_or_recovered_node_serves_while_former_members_run() {
         cluster.become_one_cluster();
     }
     assert!(!cluster.logs().contains(WAY_OUT));
+}
+
+#[test]
+fn client_follows_a_recovery_and_never_returns_to_the_former_members() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let mut cluster = cluster_with_backup();
+    let (client, limit) = (Client::new(cluster.client_options(0)), Duration::from_secs(2));
+    let cluster_id = || match runtime.block_on(client.status(limit)).map(|status| status.phase) {
+        Ok(Phase::Member(member)) => Ok(member.cluster),
+        other => Err(format!("{other:?}")),
+    };
+    let former = cluster.wait(PATIENCE, cluster_id);
+    let mut own = former;
+    (0..3).for_each(|node| cluster.kill(node));
+    for _ in 0..2 {
+        cluster.succeed(0, &["recover", "--data-dir", "c/n1/data", "--force-new-cluster"]);
+        cluster.run(0);
+        let before = std::mem::replace(&mut own, cluster.wait(PATIENCE, cluster_id));
+        assert_ne!(own, before);
+        cluster.kill(0);
+    }
+
+    (1..3).for_each(|node| cluster.run(node));
+    assert_eq!(cluster.succeed(1, &GET), "v");
+    cluster.wait(PATIENCE, || {
+        let refusal = cluster_id().unwrap_err();
+        let parts = [&former.to_string(), &own.to_string(), "open the engine again"];
+        if parts.iter().all(|part| refusal.contains(part)) { Ok(()) } else { Err(refusal) }
+    });
+    runtime.block_on(client.backup(limit)).unwrap_err();
+
+    cluster.run(0);
+    assert_eq!(cluster.wait(PATIENCE, cluster_id), own);
+    cluster.succeed(0, &["backup", "saved again"]);
+}
+
+#[test]
+fn member_with_an_older_copy_of_its_folder_stops_with_the_remedy() {
+    let mut cluster = cluster_with_backup();
+    let copy = |cluster: &Processes, from, to| {
+        let mut command = std::process::Command::new("cp");
+        assert!(
+            command.args(["-a", from, to]).current_dir(&cluster.folder).status().unwrap().success()
+        );
+    };
+    cluster.kill(2);
+    copy(&cluster, "c/n3/data", "older");
+    cluster.run(2);
+
+    // Only the leader to which the member has confirmed a write notices, so an election spoils a try.
+    let has_stopped = (0..5).any(|_| {
+        cluster.lead(0);
+        cluster.succeed(2, &["set", "deployments", "later", "1"]);
+        cluster.become_equal();
+        cluster.erase(2);
+        copy(&cluster, "older", "c/n3/data");
+        cluster.run(2);
+        !cluster.wait(PATIENCE, || match cluster.log(2).contains("older copy") {
+            true => Ok(false),
+            false => cluster.cli_at([2], &GET).0.then_some(true).ok_or_else(|| cluster.log(2)),
+        })
+    });
+    assert!(has_stopped, "{}", cluster.logs());
+    let (status, last_line) = cluster.ended(2);
+    assert!(!status.success() && last_line.contains("empty its data folder"), "{last_line}");
+    assert!(!cluster.logs().contains("panicked"));
+
+    std::fs::remove_dir_all(cluster.folder.path().join("c/n3/data")).unwrap();
+    cluster.run(2);
+    cluster.become_one_cluster();
 }
 
 #[test]

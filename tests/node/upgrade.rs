@@ -2,7 +2,10 @@
 //!
 //! `PLIMSOLL_OLD` names the older program; `.ci/old-release` builds it.
 //! `PLIMSOLL_UPGRADE_FROM` names a program of any release for the upgrade under load.
+//! The tests with `last_release` in their name need that variable, and a release with format version 3.
 
+use std::path::Path;
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use plimsoll::client::Client;
@@ -15,7 +18,8 @@ use plimsoll::store::{RaftStore, Store as _};
 
 use crate::helpers::load::Load;
 use crate::support::processes::{PATIENCE, Processes};
-use crate::support::program::{PLIMSOLL as NEW, command};
+use crate::support::program::{PLIMSOLL as NEW, command, ended};
+use crate::support::wait::wait_until;
 
 const DOCUMENT: &str = r#"{"owner":null,"tags":[]}"#;
 /// The document without its shape.
@@ -254,4 +258,88 @@ fn deadline_is_exact_once_no_older_member_is_left_during_an_upgrade() {
     assert!(cluster.ended(1).1.contains("another version"));
     assert_eq!(cluster.succeed(0, &["get", "s", "k"]), "1");
     cluster.succeed(0, &["backup", "saved"]);
+}
+
+/// A process that increments a counter while its file exists, and requires that the deadline stays.
+struct Worker(Child, tempfile::NamedTempFile);
+
+impl Worker {
+    const SCRIPT: &str = r#"
+        local counters = assert(require("store").get(os.getenv("STORE")))
+        local count, first = 0, nil
+        for file in function() return io.open(os.getenv("PROGRESS"), "r+") end do
+            assert(counters:increment("n", 1, { initial_ttl = 3600 }))
+            count = count + 1
+            local entry = counters:entry("n")
+            first = first or entry
+            assert(not entry or math.abs(entry.expires_at - first.expires_at) < 10)
+            file:write(string.rep("x", count)):close()
+        end
+        print(count)"#;
+
+    fn start(program: &str, folder: &Path, store: &str, options: &[&str]) -> Self {
+        let progress = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(folder.join("worker.lua"), Self::SCRIPT).unwrap();
+        let mut command = command(program, folder, &[&["run"], options, &["worker.lua"]].concat());
+        command.env("STORE", store).env("PROGRESS", progress.path());
+        let worker =
+            Self(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap(), progress);
+        worker.counts_on();
+        worker
+    }
+
+    fn counts_on(&self) {
+        let count = || self.1.as_file().metadata().unwrap().len();
+        let goal = count() + 10;
+        wait_until("the worker counts on", || count() >= goal);
+    }
+
+    /// Returns the number of acknowledged increments.
+    fn stop(self) -> u64 {
+        self.counts_on();
+        drop(self.1);
+        let ran = ended(self.0);
+        ran.stdout.trim().parse().expect(&ran.stderr)
+    }
+}
+
+#[test]
+#[ignore = "needs the last release in PLIMSOLL_UPGRADE_FROM"]
+fn workers_of_a_folder_move_from_the_last_release_and_back() {
+    let (old, folder) =
+        (std::env::var("PLIMSOLL_UPGRADE_FROM").unwrap(), tempfile::tempdir().unwrap());
+    let start = |program| Worker::start(program, folder.path(), "app:deployments", &[]);
+    let (mut workers, mut count) = (vec![start(&old), start(&old)], 0);
+    for program in [NEW, NEW, &old, &old] {
+        workers.push(start(program));
+        count += workers.remove(0).stop();
+    }
+    count += workers.into_iter().map(Worker::stop).sum::<u64>();
+    let output = command(&old, &folder, &["get", "app:deployments", "n"]).output().unwrap();
+    assert_eq!(String::from_utf8(output.stdout).unwrap(), format!("{count}\n"));
+}
+
+#[test]
+#[ignore = "needs the last release in PLIMSOLL_UPGRADE_FROM"]
+fn counter_stays_exact_while_nodes_move_from_the_last_release_and_back() {
+    let old = std::env::var("PLIMSOLL_UPGRADE_FROM").unwrap();
+    let mut cluster = Processes::made();
+    cluster.with(&old).run_all();
+    cluster.serves();
+    let (nodes, secret) = (cluster.client_options(0).addresses.join(","), cluster.secret_file());
+    let options = ["--cluster", &nodes, "--secret-file", secret.to_str().unwrap()];
+    let workers =
+        [&old, NEW].map(|it| Worker::start(it, cluster.folder.path(), "deployments", &options));
+    for (node, program) in [(0, NEW), (1, NEW), (2, NEW), (0, &old)] {
+        cluster.kill(node);
+        cluster.with(program).run(node);
+        cluster.catches_up(node);
+        for leader in [node, 2] {
+            cluster.lead(leader);
+            workers.iter().for_each(Worker::counts_on);
+        }
+    }
+    let count: u64 = workers.into_iter().map(Worker::stop).sum();
+    assert_eq!(cluster.succeed(0, &["get", "deployments", "n"]), count.to_string());
+    cluster.become_equal();
 }

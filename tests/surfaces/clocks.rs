@@ -159,3 +159,22 @@ fn crdt_store_follows_a_clock_that_was_set_right() {
         {write}"#
     ));
 }
+
+#[test]
+fn update_keeps_the_deadline_when_the_clock_is_set_during_it() {
+    let updates = r#"
+        for _, it in ipairs({ raft, (assert(store.get("app:cache"))) }) do
+            assert(it:set("n", 1, 3600))
+            for _, seconds in ipairs({ 86400, -86400, 0 }) do
+                lasts_an_hour(assert(it:update("n", function(n)
+                    move("stepped", seconds)
+                    return n + 1
+                end)))
+            end
+            assert(it:get("n") == 4)
+        end
+    "#;
+    let computer = Computer::new();
+    computer.save("client.lua", updates);
+    computer.run(&format!(r#"{updates} assert(os.execute('"$PROGRAM" run client.lua'))"#));
+}

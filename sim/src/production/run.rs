@@ -45,6 +45,7 @@ use crate::world::{Summary, Workload};
 
 mod clock_faults;
 mod convergence;
+mod dated_writes;
 mod inject;
 mod load;
 mod membership_faults;

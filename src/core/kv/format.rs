@@ -5,13 +5,14 @@
 //! | 1 | |
 //! | 2 | the [shapes](crate::value::Shape) of values; a hash of its writes with each cached result |
 //! | 3 | puts with a [deadline](crate::entry::Ttl::until) |
+//! | 4 | requests for puts that keep a deadline, which the leader logs in version 3 |
 //!
 //! A state machine starts in version 1, where its bytes and its behavior are those of the first
 //! release. One log entry switches it to a later version for good (`src/core/raft/node/format.rs`).
 
 use super::machine::StateMachine;
 #[cfg(feature = "raft")]
-use super::wire::{DEADLINES_FORMAT, FIRST_FORMAT, SHAPES_FORMAT};
+use super::wire::{DEADLINES_FORMAT, FIRST_FORMAT, KEPT_DEADLINES_FORMAT, SHAPES_FORMAT};
 #[cfg(feature = "raft")]
 use crate::core::types::{entry::Ttl, value::Encoded};
 
@@ -35,6 +36,7 @@ impl super::Action {
     /// Returns the oldest format version that can express this action.
     pub(crate) fn format(&self) -> u8 {
         let format = |write: &super::Write| match write {
+            super::Write::Put { ttl: Some(ttl), .. } if ttl.is_kept() => KEPT_DEADLINES_FORMAT,
             super::Write::Put { ttl: Some(ttl), .. } if ttl.deadline().is_some() => {
                 DEADLINES_FORMAT
             }
@@ -57,6 +59,9 @@ impl super::Action {
 /// Removes from a put what a format version can't express.
 #[cfg(feature = "raft")]
 pub(crate) fn reduce_put(value: &mut Encoded, ttl: &mut Option<Ttl>, format: u8) {
+    if format < KEPT_DEADLINES_FORMAT {
+        *ttl = ttl.map(|ttl| ttl.with_deadline(ttl.deadline()));
+    }
     if format < DEADLINES_FORMAT {
         *ttl = ttl.map(|ttl| ttl.with_deadline(None));
     }

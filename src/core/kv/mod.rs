@@ -76,7 +76,7 @@ pub use record::Record;
 pub use snapshot::SnapshotParts;
 pub use wire::NEWEST_FORMAT;
 #[cfg(feature = "raft")]
-pub(crate) use wire::{FIRST_FORMAT, SHAPES_FORMAT};
+pub(crate) use wire::{DEADLINES_FORMAT, FIRST_FORMAT, SHAPES_FORMAT};
 
 pub use crate::old_names::kv::*;
 #[cfg(feature = "node")]

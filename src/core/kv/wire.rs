@@ -7,7 +7,8 @@
 //! key: bytes          the keyspace, a NUL byte, the key
 //! version             epoch: fixed, revision
 //! record              value: bytes, version, deadline (ms): optional
-//! ttl                 0, or 1 and ms, or in format version 3: 2, ms and a time of day (ms)
+//! ttl                 0, or 1 and ms, or in format version 3: 2, ms and a time of day (ms),
+//!                     or in version 4: 3 and the same, for a deadline that the put keeps
 //! events: count, each: kind: byte (put, delete, expire), key, of a put the record
 //! write result: byte (put, deleted nothing, deleted, checked), of a put version and deadline: optional
 //! command result: byte, then
@@ -38,8 +39,10 @@ pub(crate) const FIRST_FORMAT: u8 = 1;
 pub(crate) const SHAPES_FORMAT: u8 = 2;
 /// Format version that adds puts with a deadline. A cluster switches to it for the first such put.
 pub(crate) const DEADLINES_FORMAT: u8 = 3;
+/// Format version that adds puts which keep a deadline. Only requests have them, so no cluster switches.
+pub(crate) const KEPT_DEADLINES_FORMAT: u8 = 4;
 /// Newest format version that this release knows.
-pub const NEWEST_FORMAT: u8 = DEADLINES_FORMAT;
+pub const NEWEST_FORMAT: u8 = KEPT_DEADLINES_FORMAT;
 
 pub use crate::old_names::kv::wire_functions::*;
 
@@ -64,6 +67,7 @@ const REASON_SEQUENCE_TOO_HIGH: u8 = 5;
 const TTL_NONE: u8 = 0;
 const TTL_PLAIN: u8 = 1;
 const TTL_WITH_DEADLINE: u8 = 2;
+const TTL_WITH_KEPT_DEADLINE: u8 = 3;
 
 const EVENT_PUT: u8 = EventKind::Put as u8;
 const EVENT_DELETE: u8 = EventKind::Delete as u8;
@@ -97,21 +101,29 @@ pub(crate) fn decode_value(reader: &mut Reader) -> Decoded<Encoded> {
 
 pub(crate) fn encode_ttl(writer: &mut Writer, ttl: Option<Ttl>) {
     let Some(ttl) = ttl else { return writer.byte(TTL_NONE) };
-    writer.byte(if ttl.deadline().is_some() { TTL_WITH_DEADLINE } else { TTL_PLAIN });
+    writer.byte(match ttl.deadline() {
+        None => TTL_PLAIN,
+        Some(_) if ttl.is_kept() => TTL_WITH_KEPT_DEADLINE,
+        Some(_) => TTL_WITH_DEADLINE,
+    });
     writer.unsigned(ttl.as_ms());
     ttl.deadline().inspect(|deadline| writer.unsigned(deadline.0));
 }
 
 pub(crate) fn decode_ttl(reader: &mut Reader) -> Decoded<Option<Ttl>> {
-    let has_deadline = match reader.byte("a ttl")? {
+    let kind = reader.byte("a ttl")?;
+    let has_deadline = match kind {
         TTL_NONE => return Ok(None),
         TTL_PLAIN => false,
-        TTL_WITH_DEADLINE => true,
+        TTL_WITH_DEADLINE | TTL_WITH_KEPT_DEADLINE => true,
         _ => return Err(reader.expected("a ttl")),
     };
     let ttl = Ttl::from_ms(reader.unsigned("a ttl")?);
     match (ttl, has_deadline.then(|| reader.unsigned("a deadline")).transpose()?) {
-        (Ok(Some(ttl)), ms @ (None | Some(1..))) => Ok(Some(ttl.with_deadline(ms.map(UnixMillis)))),
+        (Ok(Some(ttl)), ms @ (None | Some(1..))) => {
+            let ttl = ttl.with_deadline(ms.map(UnixMillis));
+            Ok(Some(if kind == TTL_WITH_KEPT_DEADLINE { ttl.kept() } else { ttl }))
+        }
         _ => Err(reader.expected("a ttl")),
     }
 }

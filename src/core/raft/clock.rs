@@ -50,6 +50,8 @@ struct VoterClock {
 pub struct WallClocks {
     /// Earliest, median and latest clock of the largest majority that agrees.
     pub(super) majority: Option<[UnixMillis; 3]>,
+    /// Earliest of the voters' clocks, or None unless those of a majority are known.
+    pub(super) earliest: Option<UnixMillis>,
     /// Latest of all known clocks.
     pub(super) latest: UnixMillis,
     /// Milliseconds by which a right clock could be later than the known ones. 0 if all are known.
@@ -144,9 +146,10 @@ impl Clocks {
         }
         clocks.sort_unstable();
 
+        let knows_majority = voters.has_quorum(&clocks.iter().map(|clock| clock.voter).collect());
         let unknown_ms = if clocks.len() == voters.current.union(&voters.outgoing).count() {
             0
-        } else if voters.has_quorum(&clocks.iter().map(|clock| clock.voter).collect()) {
+        } else if knows_majority {
             limits.max_difference_ms
         } else {
             // All known clocks may be wrong.
@@ -154,6 +157,7 @@ impl Clocks {
         };
         WallClocks {
             majority: agreeing_majority(&clocks, voters, limits.max_difference_ms),
+            earliest: clocks.first().filter(|_| knows_majority).map(|clock| clock.time),
             latest: clocks.last().map_or(now.wall, |clock| clock.time.max(now.wall)),
             unknown_ms,
         }

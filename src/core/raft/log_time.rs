@@ -9,6 +9,9 @@
 //!
 //! Without the lag, an election would mistake each earlier step of the clocks for downtime, and
 //! expire entries that were written after the step.
+//!
+//! One wrong clock can make the lag too large. The state machine subtracts the lag from the deadline
+//! of a put, so the leader corrects each deadline before it appends the put.
 
 use super::Now;
 pub use super::clock::WallClocks;
@@ -68,7 +71,7 @@ impl LeaderClock {
     #[must_use]
     pub fn changed_lag_ms(self, clocks: &WallClocks, now: Now) -> Option<i64> {
         // Outside the majority, the leader may be the first whose clock was set right. It then takes
-        // the latest clock, because a lag that is too large only delays expiry.
+        // the latest clock, because a lag that is too small would end locks at the next election.
         let majority =
             clocks.majority.filter(|[first, _, last]| (first..=last).contains(&&now.wall));
         let [earliest, median, latest] = majority.unwrap_or([clocks.latest; 3]);
@@ -80,6 +83,27 @@ impl LeaderClock {
         let is_too_large = latest.after(RAFT_LAG_TOLERANCE_MS.max(clocks.unknown_ms)) < expected;
         let lag_ms = median.0.wrapping_sub(self.timestamp(now).0).cast_signed();
         (is_too_small || is_too_large).then_some(lag_ms)
+    }
+
+    /// Returns the time of day to append for a put with a deadline, or None if too few clocks are known.
+    ///
+    /// `kept` is the deadline in log time of the entry that the put replaces, if the put keeps it.
+    #[must_use]
+    pub fn logged_deadline(
+        self,
+        deadline: UnixMillis,
+        kept: Option<UnixMillis>,
+        clocks: &WallClocks,
+        now: Now,
+    ) -> Option<UnixMillis> {
+        if let Some(kept) = kept {
+            return Some(UnixMillis(kept.0.saturating_add_signed(self.lag_ms)));
+        }
+        // A majority contains a right clock, so its earliest clock is not ahead.
+        let [_, median, latest] = clocks.majority.unwrap_or([clocks.earliest?; 3]);
+        let expected = self.expected_wall_time(now);
+        let is_lag_ahead = latest.after(RAFT_LAG_TOLERANCE_MS) < expected;
+        Some(if is_lag_ahead { deadline.after(expected.0 - median.0) } else { deadline })
     }
 
     fn expected_wall_time(self, now: Now) -> UnixMillis {

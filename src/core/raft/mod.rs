@@ -54,6 +54,8 @@ mod clock;
 #[doc(hidden)]
 pub mod disk;
 mod identity;
+#[cfg(feature = "node")]
+pub(crate) mod lineage;
 mod log;
 #[doc(hidden)]
 pub mod log_time;

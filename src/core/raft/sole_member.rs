@@ -13,11 +13,10 @@
 
 use std::collections::BTreeSet;
 
+use super::lineage::RESTORED_REVISION;
+
 /// Longest time for which a member looks. A leader dials a lost member at least once a second.
 pub(crate) const LOOK_MS: u64 = 2_000;
-
-/// Revision that only a restore reaches, by continuing at the clock in microseconds.
-const RESTORED_REVISION: u64 = 100_000_000_000_000;
 
 /// What a node does with calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -235,14 +235,17 @@ impl fmt::Debug for Version {
 /// It counts from the write, unless it has a [deadline](Ttl::until).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ttl {
+    /// Milliseconds, and the bit `KEPT`. A field for that bit would enlarge every write.
     ms: NonZeroU64,
     deadline: Option<NonZeroU64>,
 }
 
+const KEPT: u64 = 1 << 63;
+
 impl fmt::Debug for Ttl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.deadline {
-            Some(deadline) => write!(f, "Ttl({}, until {deadline})", self.ms),
+            Some(deadline) => write!(f, "Ttl({}, until {deadline})", self.as_ms()),
             None => write!(f, "Ttl({})", self.ms),
         }
     }
@@ -312,14 +315,25 @@ impl Ttl {
         self.deadline().map_or(self, |deadline| Self::until(deadline, now)).as_ms()
     }
 
+    /// Replaces the deadline by one that is not [kept](Self::kept).
     pub(crate) fn with_deadline(self, deadline: Option<UnixMillis>) -> Self {
-        Self { deadline: deadline.and_then(|it| NonZeroU64::new(it.0)), ..self }
+        let ms = NonZeroU64::new(self.as_ms()).expect("a time to live is positive");
+        Self { ms, deadline: deadline.and_then(|it| NonZeroU64::new(it.0)) }
+    }
+
+    /// Marks the deadline as that of the entry which the put replaces, on the condition of its version.
+    pub(crate) fn kept(self) -> Self {
+        Self { ms: self.ms | KEPT, ..self }
+    }
+
+    pub(crate) const fn is_kept(self) -> bool {
+        self.ms.get() & KEPT != 0
     }
 
     /// Returns the number of milliseconds.
     #[must_use]
     pub const fn as_ms(self) -> u64 {
-        self.ms.get()
+        self.ms.get() & !KEPT
     }
 
     fn too_long(actual: &str) -> Error {

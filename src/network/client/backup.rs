@@ -11,12 +11,14 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::attempts::{ConnectAttempts, NextAttempt};
 use super::{
-    ClientOptions, KEEPALIVE_PERIOD, deadline_after, failed_read_error, response_to_error,
+    Client, KEEPALIVE_PERIOD, SharedState, deadline_after, failed_read_error, response_to_error,
 };
 use crate::adapters::transport::{Connection, TransportError};
 use crate::core::types::error::{Error, Result};
 use crate::network::protocol::time_left;
-use crate::network::protocol::{ClientFrame, ClientRequest, ClientResponse, NodeFrame};
+use crate::network::protocol::{
+    ClientFrame, ClientRequest, ClientResponse, NodeFrame, RESTORED_ID,
+};
 
 /// Id of the backup request. A backup has its own connection, so a fixed id is enough.
 const REQUEST_ID: u64 = 1;
@@ -36,8 +38,8 @@ pub struct Backup {
 }
 
 impl Backup {
-    pub(super) async fn start_download(options: &ClientOptions, timeout: Duration) -> Result<Self> {
-        let connection = connect_to_any(options, deadline_after(timeout)).await?;
+    pub(super) async fn start_download(client: &Client, timeout: Duration) -> Result<Self> {
+        let connection = connect_to_any(client, deadline_after(timeout)).await?;
         Self::request(connection, ClientRequest::Backup, timeout)
     }
 
@@ -46,12 +48,12 @@ impl Backup {
     /// Returns false if the node is too old to send them.
     #[cfg(feature = "store")]
     pub(crate) async fn download_part(
-        client: &super::Client,
+        client: &Client,
         is_replica: bool,
         timeout: Duration,
         mut write: impl FnMut(Bytes) -> bool,
     ) -> Result<bool> {
-        let connection = connect_to_any(&client.shared.options, deadline_after(timeout)).await?;
+        let connection = connect_to_any(client, deadline_after(timeout)).await?;
         if is_replica && connection.receiver.format <= crate::core::kv::FIRST_FORMAT {
             return Ok(false);
         }
@@ -120,6 +122,7 @@ impl Backup {
         loop {
             let frame = self.receive_frame_with_keepalives(deadline).await?;
             match NodeFrame::decode(frame) {
+                Ok(NodeFrame::Response { id: RESTORED_ID, .. }) => {}
                 Ok(NodeFrame::Response { response, .. }) => return Ok(response),
                 Ok(NodeFrame::Alive) => {}
                 Err(error) => {
@@ -172,14 +175,15 @@ impl std::fmt::Debug for Backup {
 }
 
 /// Connects to the first node that responds. Tries all addresses in turn until the deadline.
-async fn connect_to_any(options: &ClientOptions, deadline: Instant) -> Result<Connection> {
+async fn connect_to_any(client: &Client, deadline: Instant) -> Result<Connection> {
+    let SharedState { options, own_cluster, .. } = &*client.shared;
     if options.addresses.is_empty() {
         return Err(Error::unavailable("the client has no address of a node"));
     }
 
     let mut attempts = ConnectAttempts::new(options.addresses.len());
     for address in options.addresses.iter().cycle() {
-        let attempt = options.connect(address);
+        let attempt = own_cluster.connect(options, address);
         let error = match timeout(time_left(deadline), attempt).await {
             Ok(Ok(connection)) => return Ok(connection),
             Ok(Err(error)) => error,

@@ -25,16 +25,18 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::attempts::{ConnectAttempts, NextAttempt};
+use super::own_cluster::OwnCluster;
 use super::pending::{PendingRequest, PendingRequests, ResponseSender};
 use super::{BACKOFF_MAX, BACKOFF_MIN, ClientOptions, KEEPALIVE_PERIOD, SILENCE_MAX};
 use crate::adapters::transport::{Connection, FrameSender, TransportError, local};
 use crate::core::kv::FIRST_FORMAT;
-use crate::core::raft::{Failure, FailureReason};
+use crate::core::raft::{ClusterId, Failure, FailureReason};
 use crate::core::types::error::Outcome;
 use crate::core::types::limits::{CLIENT_WATCH_BYTES_MAX, crossed, exceeds, reaches};
 use crate::core::types::value::Value;
 use crate::network::protocol::{
-    ClientFrame, ClientRequest, ClientResponse, GOODBYE_ID, LAG_ID, NodeFrame, Phase, time_left,
+    ClientFrame, ClientRequest, ClientResponse, GOODBYE_ID, LAG_ID, NodeFrame, Phase, RESTORED_ID,
+    time_left,
 };
 
 /// Maximum size of the requests that wait in the buffer of a connection, in bytes.
@@ -79,6 +81,9 @@ pub struct ConnectionTask {
     announced_lag_ms: i64,
     /// Lag that belongs to the last response. Unlike the one above, it outlasts the connection.
     lag_ms: Arc<AtomicI64>,
+    own_cluster: OwnCluster,
+    /// Cluster of the connected node, if it has named one.
+    cluster: Option<ClusterId>,
 }
 
 /// Decision whether the client stays connected to its current node or switches to another one.
@@ -102,9 +107,13 @@ struct ClientDropped;
 impl ConnectionTask {
     /// Starts the task of a client's connection, and returns the sender for messages to it. The
     /// task ends when all clones of the sender are dropped.
-    pub fn spawn(options: ClientOptions, lag_ms: Arc<AtomicI64>) -> mpsc::UnboundedSender<Message> {
+    pub fn spawn(
+        options: ClientOptions,
+        own_cluster: OwnCluster,
+        lag_ms: Arc<AtomicI64>,
+    ) -> mpsc::UnboundedSender<Message> {
         let (sender, messages) = mpsc::unbounded_channel();
-        let task = Self { lag_ms, ..Self::new(options, messages) };
+        let task = Self { lag_ms, own_cluster, ..Self::new(options, messages) };
         tokio::spawn(async move {
             let Err(ClientDropped) = task.run().await;
         });
@@ -124,6 +133,8 @@ impl ConnectionTask {
             format: FIRST_FORMAT,
             announced_lag_ms: 0,
             lag_ms: Arc::default(),
+            own_cluster: OwnCluster::default(),
+            cluster: None,
         }
     }
 
@@ -144,6 +155,7 @@ impl ConnectionTask {
             let connected_at = Instant::now();
             self.is_connected = true;
             self.format = connection.receiver.format;
+            self.cluster = connection.peer.cluster;
             self.use_connection(connection).await?;
             self.is_connected = false;
             self.handle_disconnect();
@@ -163,7 +175,7 @@ impl ConnectionTask {
     ///
     /// Gives up and returns None once all pending requests have failed or were canceled.
     async fn connect_if_needed(&mut self) -> Result<Option<Connection>, ClientDropped> {
-        let options = self.options.clone();
+        let (options, own_cluster) = (self.options.clone(), self.own_cluster.clone());
         let address_count = options.addresses.len();
         if address_count == 0 {
             self.fail_all_pending("the client has no address of a node");
@@ -175,7 +187,7 @@ impl ConnectionTask {
         while !self.pending.is_empty() {
             // Connecting can take a while, so we keep accepting new requests in the meantime.
             let address = &options.addresses[self.address_index % address_count];
-            let attempt = options.connect(address);
+            let attempt = own_cluster.connect(&options, address);
             let connect_result = self.accept_requests_during(attempt).await?;
             let error = match connect_result {
                 Ok(connection) => return Ok(Some(connection)),
@@ -241,7 +253,8 @@ impl ConnectionTask {
         self.announced_lag_ms = 0;
         let mut is_draining = false;
         loop {
-            if is_draining {
+            // The client's other connection may have moved on to a restored cluster.
+            if is_draining || self.own_cluster.excludes(self.cluster) {
                 // Wait only for requests that the client cannot repeat on another node.
                 if !self.pending.has_sent_unrepeatable() {
                     return Ok(());
@@ -376,6 +389,10 @@ impl ConnectionTask {
             }
             Ok(NodeFrame::Response { id: LAG_ID, response: ClientResponse::Changed(lag_ms) }) => {
                 self.announced_lag_ms = lag_ms.cast_signed();
+                ConnectionVerdict::Keep
+            }
+            Ok(NodeFrame::Response { id: RESTORED_ID, response: ClientResponse::Chunk(bytes) }) => {
+                self.cluster = self.own_cluster.handle_announcement(bytes);
                 ConnectionVerdict::Keep
             }
             Ok(NodeFrame::Response { id, response }) => self.handle_response(id, response),

@@ -17,6 +17,7 @@
 mod attempts;
 mod backup;
 mod connection;
+mod own_cluster;
 mod pending;
 mod position_recorder;
 mod replicas;
@@ -49,6 +50,8 @@ use crate::network::protocol::{
 
 pub use backup::Backup;
 use connection::{ConnectionTask, Message};
+use own_cluster::OwnCluster;
+pub(crate) use own_cluster::ask_for_status;
 use pending::{CompletedRequest, ResponseSender};
 pub use position_recorder::{OperationPosition, PositionRecorder};
 pub use watch::ClientWatch;
@@ -112,6 +115,7 @@ struct SharedState {
     next_request_id: AtomicU64,
     /// Lag of log time at the last response to the main task, in milliseconds.
     lag_ms: Arc<AtomicI64>,
+    own_cluster: OwnCluster,
 }
 
 /// Response to [`Client::write`]: the result of the command, and whether the command was retried.
@@ -172,6 +176,7 @@ impl Client {
             request_permits: Semaphore::new(limit!(CLIENT_REQUESTS_MAX)),
             next_request_id: AtomicU64::new(1),
             lag_ms: Arc::default(),
+            own_cluster: OwnCluster::default(),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -350,7 +355,7 @@ impl Client {
     /// Fails with `TIMEOUT` or `UNAVAILABLE` if the cluster cannot serve a linearizable read in
     /// time.
     pub async fn backup(&self, timeout: Duration) -> Result<Backup> {
-        Backup::start_download(&self.shared.options, timeout).await
+        Backup::start_download(self, timeout).await
     }
 
     /// Reads from a node's state machine, and notifies the [`ClientObserver`], if there is one.
@@ -443,7 +448,8 @@ impl Client {
         // Each node has its own replica of the eventually consistent (CRDT) data, and a client only
         // reads its own writes while it stays with one node. Replica requests therefore get their
         // own task and connection, which need not switch nodes when a Raft request fails.
-        let spawn = |lag_ms| ConnectionTask::spawn(self.shared.options.clone(), lag_ms);
+        let SharedState { options, own_cluster, .. } = &*self.shared;
+        let spawn = |lag_ms| ConnectionTask::spawn(options.clone(), own_cluster.clone(), lag_ms);
         match request {
             ClientRequest::Replica(..) => {
                 self.shared.replica_task.get_or_init(|| spawn(Arc::default()))

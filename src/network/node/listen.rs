@@ -30,7 +30,7 @@ use crate::adapters::fork::Marked;
 use crate::adapters::transport::{
     FrameReceiver, Greeting, Role, Secret, TransportError, accept, turn_away,
 };
-use crate::core::kv::NEWEST_FORMAT;
+use crate::core::kv::{DEADLINES_FORMAT, NEWEST_FORMAT};
 use crate::core::types::limits::{CONNECTIONS_MAX, HANDSHAKE_MS_MAX, crossed, limit, reaches};
 
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(HANDSHAKE_MS_MAX);
@@ -155,7 +155,10 @@ impl Acceptor {
                         None => pending().await,
                     }
                 };
-                serve(self.node, connection.sender, connection.receiver, closing).await
+                // An older client would take the announcement of a restore for a part of its backup.
+                let members =
+                    (connection.receiver.format > DEADLINES_FORMAT).then_some(self.members);
+                serve(self.node, members, connection.sender, connection.receiver, closing).await
             }
         }
     }

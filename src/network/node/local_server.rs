@@ -100,7 +100,7 @@ async fn accept(
             // A process that only tests whether the socket is served sends no handshake.
             if let Ok(connection) = local::accept(stream, &greeting, HANDSHAKE_TIMEOUT).await {
                 let closing = async { _ = is_closing.wait_for(|is_closing| *is_closing).await };
-                serve(node, connection.sender, connection.receiver, closing).await;
+                serve(node, None, connection.sender, connection.receiver, closing).await;
             }
             drop((permit, is_closing));
         }));

@@ -52,6 +52,9 @@ pub(crate) const GOODBYE_ID: u64 = 0;
 /// The response is `Changed`, with the bits of the signed milliseconds. Older clients ignore it,
 /// because no request has this id.
 pub(crate) const LAG_ID: u64 = u64::MAX;
+/// Request id of the response with which a node of a restored cluster announces that, before its first
+/// other response. The response is a `Chunk` with the cluster id and a revision, both fixed.
+pub(crate) const RESTORED_ID: u64 = u64::MAX - 1;
 /// Frame type of a keepalive, in both directions.
 const KEEPALIVE: u8 = 0;
 

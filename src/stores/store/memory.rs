@@ -233,9 +233,12 @@ impl MemoryStore {
         let now = self.clock.now();
         // This store keeps the lag outside its state machine.
         for write in command.action.writes_mut() {
-            if let Write::Put { ttl: Some(ttl), .. } = write {
-                let in_log_time = |at: UnixMillis| at.0.saturating_add_signed(-self.lag_ms());
-                *ttl = ttl.with_deadline(ttl.deadline().map(in_log_time).map(UnixMillis));
+            if let Write::Put { ttl: Some(ttl), .. } = write
+                && let Some(deadline) = ttl.deadline()
+            {
+                let lag_ms = self.lag_ms();
+                let converted = UnixMillis(deadline.0.saturating_sub_signed(lag_ms));
+                write.set_deadline(machine.kept_deadline(write, lag_ms).unwrap_or(converted));
             }
         }
 

@@ -1,4 +1,5 @@
-//! Faults of all clocks together: the hosts sleep, or their clocks are set right one by one.
+//! Faults of the clocks: first one clock jumps about while nodes restart. Then all hosts sleep, or
+//! their clocks are set right one by one. Meanwhile a client makes the writes of `dated_writes`.
 //!
 //! The replicas tolerate only one wrong clock, so these faults follow the checks of the replicas and
 //! of the clients' history. After the fault, the leader crashes. Log time, by which all entries
@@ -13,6 +14,7 @@ use plimsoll::limits::RAFT_LAG_TOLERANCE_MS;
 use tokio::sync::oneshot;
 
 use super::Run;
+use super::dated_writes::DatedWrites;
 use super::operations::client_of;
 use crate::production::event_log::EventKind;
 use crate::production::runtime::{now, spawn_in};
@@ -32,6 +34,10 @@ impl Run {
     pub(super) async fn expect_log_time_to_survive_clock_faults(
         &mut self,
     ) -> Result<(), Violation> {
+        let writes = DatedWrites::start(self);
+        self.disturb_one_clock().await?;
+        writes.end_exact_deadlines();
+
         let before = self.sample_log_time().await?;
         let slept_ms = match self.rng.below(3) {
             0 => self.sleep_all(STEP_MS),
@@ -63,7 +69,31 @@ impl Run {
                 NOT_LATE.broken(format!("{details}, and expires_at is off by {error_ms} ms"))
             );
         }
-        Ok(())
+        writes.finish().await
+    }
+
+    /// Sets one clock ahead and back, while other nodes restart. Does nothing if that clock would be
+    /// no minority.
+    async fn disturb_one_clock(&mut self) -> Result<(), Violation> {
+        if self.find_leader().await.is_none_or(|(_, status)| status.raft.voters.len() < 3) {
+            return Ok(());
+        }
+        let (hosts, wrong) = (self.expected_member_hosts(), self.wrong_clock_host);
+        let error_ms = self.rng.pick(&[1, 1, -1]) * STEP_MS.cast_signed();
+        for step_ms in [error_ms, -error_ms] {
+            let text = format_args!("has its clock moved by {step_ms} ms");
+            self.shared.lock().event_log.add(Some(wrong), EventKind::Major, text);
+            self.shared.lock().host_mut(wrong).set_clock_back(-step_ms);
+            let (crashed, data_loss) = (self.rng.pick(&hosts), self.random_loss_of_unsynced_data());
+            let downtime_ms =
+                self.rng.between(1, 8) * self.shared.lock().plan.election_us() / 1_000;
+            self.crash_and_schedule_restart(crashed, data_loss, downtime_ms);
+            let end = now() + Duration::from_millis(downtime_ms + 1_000);
+            while now() < end {
+                self.run_cluster_briefly().await?;
+            }
+        }
+        self.expect_leader().await
     }
 
     /// Lets all hosts sleep, which takes no time on their timers. Returns `counted_ms`, by which their

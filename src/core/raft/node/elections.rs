@@ -22,6 +22,11 @@ use crate::core::types::clock::UnixMillis;
 /// That is enough time for two campaigns of its own.
 const PRIORITY_TIMEOUTS: usize = 4;
 
+/// Reason why a node stops if another member knows log entries of it that it no longer has.
+const ROLLED_BACK: &str = "this node has lost log entries that it had confirmed, so its data \
+    folder is an older copy, or its disk has dropped synced writes; to replace it, empty its data \
+    folder, name the other members in cluster.membership.join_addrs, and start it again";
+
 /// Term, role and leader of a node at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ElectionState {
@@ -72,6 +77,20 @@ impl Node {
         let kind = message.get_msg_type();
         if message.from != from.0 && kind != MessageType::MsgTransferLeader {
             return;
+        }
+
+        // raft-rs would panic. The node may have forgotten a vote too, so it must not just catch up.
+        let confirmed_index = match kind {
+            // A leader sends no commit index beyond what this follower has confirmed.
+            MessageType::MsgHeartbeat if message.term >= self.term() => message.commit,
+            // A follower has committed entries that its leader lacks.
+            MessageType::MsgAppendResponse if self.is_leader() && message.term == self.term() => {
+                message.commit
+            }
+            _ => 0,
+        };
+        if confirmed_index > self.last_log_index() {
+            return self.stop(ROLLED_BACK);
         }
 
         if self.should_record_sender_clock(from, &message) {

@@ -16,8 +16,8 @@ use raft::eraftpb::{Entry, EntryType};
 
 use super::Node;
 use super::apply::encode_origin;
-use super::writes::ProposedEntry;
-use crate::core::kv::{Action, Command, LogEntry, SHAPES_FORMAT, encode_command};
+use super::writes::{EncodedCommand, ProposedEntry};
+use crate::core::kv::{Action, Command, LogEntry, SHAPES_FORMAT, Write, encode_command};
 use crate::core::raft::log_time::LeaderClock;
 use crate::core::raft::message::ForwardRejection;
 use crate::core::raft::request::{Failure, FailureReason, RequestId, RequestOrigin, Success};
@@ -36,6 +36,8 @@ pub(super) struct Leadership {
     /// empty entry.
     first_index_of_term: u64,
     clock: LeaderClock,
+    /// Log index from which the lag of `clock` is known to apply.
+    lag_index: u64,
     /// Timestamp of the election, or of the end of the last sleep or pause of this leader.
     resumed_at: UnixMillis,
     /// Timestamp of the last tick or read.
@@ -89,6 +91,7 @@ impl Node {
             term: self.term(),
             first_index_of_term,
             clock,
+            lag_index: first_index_of_term,
             resumed_at: clock.timestamp(now),
             awake_at: clock.timestamp(now),
             had_agreed_time: clocks.agreed_time().is_some(),
@@ -127,9 +130,35 @@ impl Node {
     pub(super) fn record_lag(&mut self, now: Now) -> Result<(), ForwardRejection> {
         let changed = |it: Leadership| it.clock.changed_lag_ms(&self.wall_clocks(now), now);
         let Some(lag_ms) = self.leadership.and_then(changed) else { return Ok(()) };
-        self.append(None, &encode_command(&Command::new(Action::record_lag(lag_ms))), now)?;
-        self.leadership.as_mut().expect("only a leader appends").clock.lag_ms = lag_ms;
+        let entry =
+            self.append(None, &encode_command(&Command::new(Action::record_lag(lag_ms))), now)?;
+        let leadership = self.leadership.as_mut().expect("only a leader appends");
+        (leadership.clock.lag_ms, leadership.lag_index) = (lag_ms, entry.index);
         Ok(())
+    }
+
+    /// Returns a command with the deadlines that it needs as the next entry of the leader's log.
+    pub(super) fn with_logged_deadlines(
+        &mut self,
+        command: &EncodedCommand,
+        now: Now,
+    ) -> Result<EncodedCommand, ForwardRejection> {
+        self.record_lag(now)?;
+        let Leadership { clock, lag_index, .. } =
+            self.leadership.ok_or(ForwardRejection::NotLeader(self.leader_id()))?;
+        let (mut command, clocks) = (command.decode(), self.wall_clocks(now));
+        for write in command.action.writes_mut() {
+            let Write::Put { ttl: Some(ttl), .. } = *write else { continue };
+            let Some(deadline) = ttl.deadline() else { continue };
+            let logged = match self.machine.kept_deadline(write, clock.lag_ms) {
+                // The condition will fail, or a follower has applied the entry before the leader.
+                // If that entry is newer than the lag, the client has read it with this lag.
+                None if ttl.is_kept() => (lag_index <= self.applied_index).then_some(deadline),
+                kept => clock.logged_deadline(deadline, kept, &clocks, now),
+            };
+            write.set_deadline(logged.ok_or(ForwardRejection::Busy)?);
+        }
+        Ok(EncodedCommand::new(&command, encode_command(&command)))
     }
 
     /// Notes that the leader runs, and whether it has slept or was paused since the last call.

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::Node;
-use crate::core::kv::{Command, decode_command};
+use crate::core::kv::{Command, DEADLINES_FORMAT, decode_command};
 use crate::core::raft::Now;
 use crate::core::raft::message::{Body, ForwardRejection};
 use crate::core::raft::request::{Failure, FailureReason, MemberChange, RequestId, RequestOrigin};
@@ -81,12 +81,15 @@ pub(super) struct EncodedCommand {
 
 impl Proposal {
     pub fn of_command(command: &Command, bytes: Bytes) -> Self {
-        let (format, put_bytes) = (command.action.format(), command.action.put_bytes());
-        Self::Command(EncodedCommand { bytes, format, put_bytes })
+        Self::Command(EncodedCommand::new(command, bytes))
     }
 }
 
 impl EncodedCommand {
+    pub fn new(command: &Command, bytes: Bytes) -> Self {
+        Self { bytes, format: command.action.format(), put_bytes: command.action.put_bytes() }
+    }
+
     pub fn decode(&self) -> Command {
         decode_command(self.bytes.clone()).expect("this node has encoded or decoded the command")
     }
@@ -336,6 +339,12 @@ impl Node {
                 if self.is_leader() {
                     self.check_quota(command)?;
                 }
+                let has_deadlines = command.format >= DEADLINES_FORMAT;
+                let command = if has_deadlines {
+                    &self.with_logged_deadlines(command, now)?
+                } else {
+                    command
+                };
                 let bytes = self.in_format_of_log(command, now)?;
                 let entry = self.propose(Some(origin), &bytes, now)?;
                 self.quota.record_proposal(entry.index, command.put_bytes);

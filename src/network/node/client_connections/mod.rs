@@ -35,6 +35,7 @@ use super::driver_inbox::Ticket;
 use super::handle::{NodeHandle, PublishedState};
 use super::metrics::ConnectionKind;
 use super::owned_task::OwnedTask;
+use super::replica_driver::ClusterMembers;
 use super::replica_requests;
 use crate::adapters::transport::{FrameReceiver, FrameSender};
 use crate::core::kv::{Command, FIRST_FORMAT, KeyRef, QualifiedKey, Record, StateMachine};
@@ -56,8 +57,11 @@ use watching::watch;
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Serves a client until the connection ends. After `closing`, it starts no further request.
+///
+/// With `members`, the client may reach other clusters too, so it learns if this one was restored.
 pub(super) async fn serve(
     node: NodeHandle,
+    members: Option<tokio::sync::watch::Receiver<ClusterMembers>>,
     sender: FrameSender,
     receiver: FrameReceiver,
     closing: impl Future<Output = ()>,
@@ -77,7 +81,7 @@ pub(super) async fn serve(
         biased;
         () = connection.receive_requests(receiver, closing) => {}
         () = quick.respond(results, response_queue) => {}
-        () = send_responses(sender, queued_responses, &node) => {}
+        () = send_responses(sender, queued_responses, &node, members) => {}
     }
 }
 

@@ -7,14 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
 use crate::adapters::transport::FrameSender;
+use crate::core::raft::lineage::Generation;
 use crate::core::types::limits::{CLIENT_ANSWER_BYTES_MAX, crossed, limit, reaches};
 use crate::network::node::handle::NodeHandle;
 use crate::network::node::metrics::{ConnectionKind, Metrics};
-use crate::network::protocol::{ClientResponse, LAG_ID, NodeFrame};
+use crate::network::node::replica_driver::ClusterMembers;
+use crate::network::protocol::{ClientResponse, LAG_ID, NodeFrame, RESTORED_ID};
 
 /// Maximum number of responses that the node sends to a client in one batch.
 const RESPONSES_PER_BATCH_MAX: usize = 256;
@@ -73,6 +75,7 @@ pub(super) async fn send_responses(
     mut sender: FrameSender,
     mut queue: mpsc::UnboundedReceiver<QueuedResponse>,
     node: &NodeHandle,
+    mut unannounced: Option<watch::Receiver<ClusterMembers>>,
 ) {
     let mut announced_lag_ms = 0;
     let mut batch = Vec::with_capacity(RESPONSES_PER_BATCH_MAX);
@@ -86,6 +89,17 @@ pub(super) async fn send_responses(
             // We receive zero responses only once the queue is closed.
             Ok(0) => return,
             Ok(_) => {
+                // A node that joins learns its cluster first, and the revision with its first state.
+                if let Some(cluster) = unannounced.as_ref().and_then(|it| it.borrow().cluster)
+                    && node.published.borrow().applied > 0
+                {
+                    unannounced = None;
+                    let generation = Generation {
+                        cluster,
+                        revision: node.published.borrow().machine.revision(),
+                    };
+                    let Ok(()) = announce_if_restored(&mut sender, generation) else { return };
+                }
                 // Deadlines are in log time, so the client needs the lag before it reads them. The
                 // connection of a backup tolerates no such extra response.
                 let needs_lag = batch.iter().any(|response| response.may_have_deadlines);
@@ -102,6 +116,16 @@ pub(super) async fn send_responses(
             return;
         }
     }
+}
+
+fn announce_if_restored(sender: &mut FrameSender, own: Generation) -> Result<(), CloseConnection> {
+    if !own.is_restored() {
+        return Ok(());
+    }
+    let bytes = [own.cluster.0, own.revision].map(u64::to_be_bytes).concat();
+    let frame =
+        NodeFrame::Response { id: RESTORED_ID, response: ClientResponse::Chunk(bytes.into()) };
+    sender.push(&frame.encode()).map_err(|_| CloseConnection)
 }
 
 async fn send_keepalive(sender: &mut FrameSender) -> Result<(), CloseConnection> {

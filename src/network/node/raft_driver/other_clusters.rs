@@ -15,12 +15,11 @@ use crate::adapters::transport::{Greeting, Role, Secret, connect};
 use crate::core::raft::sole_member::{LOOK_MS, OtherCluster, Service, SoleMember};
 use crate::core::raft::{ClusterId, Member};
 use crate::core::types::limits::RAFT_MEMBERS_MAX;
+use crate::network::client::ask_for_status;
 use crate::network::node::driver_inbox::{Input, PendingRequest};
 use crate::network::node::events::NODE;
 use crate::network::node::owned_task::OwnedTask;
-use crate::network::protocol::{
-    ClientFrame, ClientRequest, ClientResponse, MET_ANOTHER_CLUSTER, NodeFrame, Phase,
-};
+use crate::network::protocol::MET_ANOTHER_CLUSTER;
 
 /// Time limit of a question, and the pause before the next one to the same address.
 const QUESTION_TIME: Duration = Duration::from_millis(LOOK_MS);
@@ -133,20 +132,11 @@ async fn cluster_at(
     if peer.cluster? == own_cluster? && !is_copy {
         return None;
     }
-    let frame = ClientFrame::Request { id: 1, timeout_ms: LOOK_MS, request: ClientRequest::Status };
-    connection.sender.push(&frame.encode()).ok()?;
-    connection.sender.flush().await.ok()?;
-    loop {
-        let frame = NodeFrame::decode(connection.receiver.receive().await.ok()??).ok()?;
-        if let NodeFrame::Response { response: ClientResponse::Status(status), .. } = frame
-            && let Phase::Member(other) = status.phase
-        {
-            let is_this_node = |it: &Member| it.name == own.name || it.address == own.address;
-            return Some(OtherCluster {
-                revision: other.revision,
-                member_count: other.members.len(),
-                lists_this_node: !is_copy && other.members.values().any(is_this_node),
-            });
-        }
-    }
+    let other = ask_for_status(&mut connection).await?;
+    let is_this_node = |it: &Member| it.name == own.name || it.address == own.address;
+    Some(OtherCluster {
+        revision: other.revision,
+        member_count: other.members.len(),
+        lists_this_node: !is_copy && other.members.values().any(is_this_node),
+    })
 }
