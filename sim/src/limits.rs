@@ -95,6 +95,7 @@ pub(crate) const NODE: &[Limit] = &[
     ("CONNECT_TIMEOUT", &[]),
     ("CRDT_INBOX_BYTES_MAX", &[40_000, 128_000]),
     ("CRDT_INBOX_MAX", &[2, 16]),
+    ("CRDT_STOP_MS_MAX", &[5_000]),
     ("DIAL_TIMEOUT", &[]),
     ("FLUSH_FRAMES_MAX", &[1, 4]),
     ("HANDSHAKE_MS_MAX", &[]),

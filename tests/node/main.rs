@@ -38,6 +38,8 @@ mod processes_crdt;
 mod processes_lock;
 #[cfg(deliberate_bugs)]
 mod replica_mutants;
+#[cfg(unix)]
+mod replica_restarts;
 mod replicas;
 #[cfg(target_os = "linux")]
 mod shortcuts;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write as _};
+use std::io::Write as _;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tracing::field::Field;
@@ -68,7 +69,12 @@ impl Subscriber for ToHooks {
                 name => write!(line, " {name}={value:?}"),
             };
         });
-        report(*event.metadata().level() == Level::ERROR, &line.replace(char::is_control, " "));
+        let line = line.replace(char::is_control, " ");
+        // This loss usually happens at the exit of a program, when its hooks no longer run.
+        if event.metadata().fields().field("unconfirmed_writes").is_some() {
+            _ = writeln!(std::io::stderr(), "{line}");
+        }
+        report(*event.metadata().level() == Level::ERROR, &line);
     }
 
     // No span is enabled.

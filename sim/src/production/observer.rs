@@ -65,6 +65,14 @@ impl NodeObserver for HostObserver {
         self.shared.lock().check_replicas(self.host_index, member, list, replicas);
     }
 
+    fn replica_closed(&self, kind: ReplicaKind, replica: &Replica, unconfirmed: usize) {
+        if kind == ReplicaKind::Volatile {
+            let mut state = self.shared.lock();
+            let result = state.replica_checker.check_stop(self.host_index, replica, unconfirmed);
+            state.record_any_violation(result);
+        }
+    }
+
     fn received(&self, envelope: &Envelope) {
         self.shared.lock().event_log.observe_message(self.host_index, envelope);
     }

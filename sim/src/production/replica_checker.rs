@@ -10,13 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use plimsoll::clock::UnixMillis;
-use plimsoll::crdt::{MemberId, MemberList, Replica};
+use plimsoll::crdt::{MemberId, MemberList, Replica, WriteIdSet};
 use plimsoll::gossip::ReplicaKind;
 
 use super::event_log::{EventKind, EventLog};
 use super::hosts::Host;
 use crate::names::NodeName;
-use crate::promises::{MembersAndClocks, NO_INTERNAL_ERRORS, Violation, WriteLog};
+use crate::promises::{
+    MembersAndClocks, NO_INTERNAL_ERRORS, STOP_PASSES_WRITES_ON, Violation, WriteLog,
+};
 use crate::replica_workload::{REPLICA_KINDS, replica_kind_index};
 
 /// Records all writes to the CRDT replicas, and checks the replicas against that record.
@@ -30,6 +32,8 @@ pub(super) struct ReplicaChecker {
     member_list_version: u64,
     /// Hosts of the current cluster members, according to the newest member list.
     current_member_hosts: BTreeSet<u8>,
+    /// All writes that the volatile replicas of each host have ever had.
+    ever_received: BTreeMap<u8, WriteIdSet>,
     pub counts: ReplicaCounts,
 }
 
@@ -103,6 +107,7 @@ impl ReplicaChecker {
             host_by_member: BTreeMap::new(),
             member_list_version: 0,
             current_member_hosts: BTreeSet::new(),
+            ever_received: BTreeMap::new(),
             counts: ReplicaCounts::default(),
         }
     }
@@ -198,6 +203,9 @@ impl ReplicaChecker {
             return Ok(());
         }
 
+        if replica_kind == ReplicaKind::Volatile {
+            self.ever_received.entry(host.index).or_default().insert_all(replica.received_writes());
+        }
         self.counts.tombstone_collections += u64::from(changes.has_dropped_tombstone);
         let (kind, hash) = (replica_kind.as_str(), replica.map().trie().root());
         let suffix = if replica.status().has_joined { "" } else { ", not joined" };
@@ -209,6 +217,26 @@ impl ReplicaChecker {
             return Err(NO_INTERNAL_ERRORS.broken(details));
         }
         Ok(())
+    }
+
+    /// Checks that a node which stops has counted each volatile write that never reached another.
+    pub fn check_stop(&self, host: u8, replica: &Replica, counted: usize) -> Result<(), Violation> {
+        let members = &self.current_member_hosts;
+        let is_member = replica.epoch() == self.member_list_version && members.contains(&host);
+        if !is_member || members.len() == 1 || replica.check_readable().is_err() {
+            return Ok(());
+        }
+        let was_passed_on =
+            |id| self.ever_received.iter().any(|(other, ids)| *other != host && ids.contains(id));
+        let lost = replica.map().iter().filter(|entry| !was_passed_on(entry.write_id())).count();
+        if lost <= counted {
+            return Ok(());
+        }
+        let details = format!(
+            "{} stops with {lost} writes that only it has, and reports {counted}",
+            NodeName(host)
+        );
+        Err(STOP_PASSES_WRITES_ON.broken(details))
     }
 
     /// Records that a host has lost the data of a replica.

@@ -81,10 +81,19 @@ impl SharedState {
     /// Writes a value to the volatile or durable replica of a host. Returns true if the replica
     /// accepts the write.
     pub async fn try_replica_write(&self, host_index: u8, replica_kind: ReplicaKind) -> bool {
+        self.try_padded_write(host_index, replica_kind, 0).await
+    }
+
+    /// Like [`Self::try_replica_write`], with a value of about the given size.
+    pub async fn try_padded_write(
+        &self,
+        host_index: u8,
+        replica_kind: ReplicaKind,
+        padding_bytes: usize,
+    ) -> bool {
         // Put a value under the replica's first key. The call's number makes the value unique.
         let key = self.lock().replica_workload.keys(replica_kind)[0].clone();
         let number = self.lock().begin_replica_call();
-        let padding_bytes = 0;
         let value = unique_value(number, padding_bytes);
         let call = ReplicaCall {
             shared: self.clone(),

@@ -61,6 +61,7 @@ impl Stores {
             let leader = member.raft.leader.and_then(|id| member.members.get(&id));
             status.ready = leader.is_some()
                 && !member.refuses_calls()
+                && member.unready_replicas().is_none()
                 && !matches!(cluster, ClusterAccess::Node(node) if node.health.borrow().problem().is_some());
             status.leader = leader.map(|leader| leader.name.clone()).unwrap_or_default();
             status.members = member.members.into_values().map(|member| member.name).collect();

@@ -462,7 +462,7 @@ impl ReplicaState {
         self.is_member() && self.member_list.members.len() == 1
     }
 
-    fn other_members(&self) -> impl Iterator<Item = MemberId> {
+    pub fn other_members(&self) -> impl Iterator<Item = MemberId> {
         self.member_list.members.iter().copied().filter(|member| *member != self.own_id)
     }
 

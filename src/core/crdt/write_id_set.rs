@@ -117,6 +117,13 @@ impl WriteIdSet {
         self.difference(&only_in_self)
     }
 
+    /// Returns the ids of one author.
+    #[cfg(feature = "gossip")]
+    pub(crate) fn of_author(&self, author: Author) -> Self {
+        let counters = self.by_author.get(&author).cloned();
+        Self { by_author: counters.map(|it| OrdMap::unit(author, it)).unwrap_or_default() }
+    }
+
     /// Returns true if both sets have a write id in common.
     pub(super) fn overlaps(&self, other: &Self) -> bool {
         self.difference(other) != *self

@@ -16,9 +16,12 @@
 use std::collections::BTreeMap;
 
 use super::call_context::CallContext;
+use super::contacts::Contacts;
+use super::copying::{CopyState, copy_state};
+use super::departure::Departure;
 use super::fetcher::Fetcher;
 use super::lag::{Lag, LagTracker};
-use super::message::Incoming;
+use super::message::{Incoming, ReplicaKind};
 use super::pusher::Pusher;
 use crate::core::crdt::{Author, Body, Envelope, MemberId, MemberList, Replica, WriteIdSet};
 use crate::core::types::clock::Now;
@@ -43,6 +46,11 @@ const TOMBSTONES_PER_GC_MAX: usize = 10_000;
 #[derive(Debug)]
 pub(super) struct Disseminator {
     pub replica: Replica,
+    pub copy_state: CopyState,
+    contacts: Contacts,
+    /// None until the node begins to stop.
+    departure: Option<Departure>,
+    writes_at_start: WriteIdSet,
     pusher: Pusher,
     fetcher: Fetcher,
     lag_trackers: BTreeMap<MemberId, LagTracker>,
@@ -59,6 +67,10 @@ impl Disseminator {
     pub fn new(replica: Replica, now: Now) -> Self {
         let own_id = own_member_id(&replica);
         Self {
+            copy_state: CopyState::Copying,
+            contacts: Contacts::default(),
+            departure: None,
+            writes_at_start: replica.received_writes().clone(),
             replica,
             pusher: Pusher::new(now.monotonic_ms),
             fetcher: Fetcher::new(),
@@ -95,6 +107,7 @@ impl Disseminator {
         // Let our replica process the message, and send its reply if it has one.
         let sender = envelope.from;
         let now_ms = context.now.monotonic_ms;
+        self.contacts.record_message(&envelope);
         let mut result = self.replica.handle(envelope, context.now);
         if let Some(reply) = result.reply.take() {
             self.send_reply(reply, context);
@@ -105,6 +118,7 @@ impl Disseminator {
         let is_behind_sender = result.is_behind;
         if let Some(sender_writes) = result.into_sender_writes() {
             self.track_lag(sender, &sender_writes, now_ms);
+            self.contacts.record_writes(sender, &sender_writes);
             if is_behind_sender {
                 self.fetcher.schedule_fetch(sender.member, sender_writes, now_ms);
             }
@@ -135,8 +149,9 @@ impl Disseminator {
             self.pusher.schedule_sending_all_write_ids();
         }
 
-        // A new replica keeps fetching until it has enough data to join the cluster.
-        if !self.replica.has_joined() {
+        // A new replica keeps fetching until it has enough data to join the cluster. While
+        // that needs an absent member, one fetch in each round is enough.
+        if !self.replica.has_joined() && !matches!(self.copy_state, CopyState::WaitsFor { .. }) {
             self.fetcher.fetch_missing_writes(&mut self.replica, context);
         }
     }
@@ -148,6 +163,10 @@ impl Disseminator {
         // Once per gossip round, announce our recent writes and fetch those that we lack.
         if now_ms >= self.gossip_round_due_ms {
             self.gossip_round_due_ms = now_ms + GOSSIP_ROUND_MS;
+            self.contacts.age_ms += GOSSIP_ROUND_MS;
+            if self.departure.is_some() {
+                Departure::exchange_reports(&self.replica, context);
+            }
             self.replica.handle_tick(context.now);
             self.pusher.announce_recent_writes(context);
             self.pusher.end_round();
@@ -181,7 +200,34 @@ impl Disseminator {
     /// Replaces the replica's list of cluster members with a newer list.
     pub fn set_list(&mut self, list: &MemberList, now: Now) {
         self.replica.set_list(list.clone(), now);
+        self.contacts.retain(|member| list.members.contains(member));
         self.lag_trackers.retain(|member, _| list.members.contains(member));
+    }
+
+    pub fn update_copy_state(&mut self, is_up: impl Fn(MemberId) -> bool) {
+        if self.copy_state != CopyState::Complete {
+            self.copy_state = copy_state(&self.replica, &self.contacts, is_up);
+        }
+    }
+
+    /// Begins the departure, or extends it to the writes that this replica has accepted since.
+    pub fn leave(&mut self, kind: ReplicaKind, context: &mut CallContext<'_>) {
+        let Self { replica, contacts, departure, writes_at_start, .. } = self;
+        let now_ms = context.now.monotonic_ms;
+        let departure =
+            departure.get_or_insert_with(|| Departure::new(kind, replica, contacts, now_ms));
+        let own_writes = replica.received_writes().of_author(replica.author());
+        departure.owe(&own_writes.difference(writes_at_start));
+        replica.announce_departure();
+        Departure::exchange_reports(replica, context);
+    }
+
+    pub fn may_stop(&mut self, now_ms: u64) -> bool {
+        self.departure.as_mut().is_none_or(|it| it.is_over(&self.replica, &self.contacts, now_ms))
+    }
+
+    pub fn count_unconfirmed(&self) -> usize {
+        self.departure.as_ref().map_or(0, |it| it.count_unconfirmed(&self.replica, &self.contacts))
     }
 
     /// Returns the replication lag between this replica and a member, or None if it is unknown.

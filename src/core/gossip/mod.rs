@@ -3,6 +3,8 @@
 //! A [`Node`] combines two parts. The `failure_detector` finds nodes that fail or return. For each
 //! replica of the node (see [`crate::crdt`]), `dissemination` decides what to send to which
 //! members, and when. `docs/design/gossip.md` describes the protocol.
+//! From the `contacts` of a replica, `copying` decides when its node is ready, and `departure` when
+//! the node may stop.
 //!
 //! The module does no IO: the caller passes in the time and the received messages, and sends the
 //! messages that the node returns. All random choices come from one seed.
@@ -30,6 +32,9 @@
 //!   replica).
 
 mod call_context;
+mod contacts;
+mod copying;
+mod departure;
 mod dissemination;
 mod failure_detector;
 mod fetcher;
@@ -44,6 +49,8 @@ mod pusher;
 mod random;
 mod recent_writes;
 
+#[cfg(feature = "node")]
+pub(crate) use copying::CopyState;
 pub use dissemination::SUMMARY_INTERVAL_MS;
 pub use failure_detector::KnownPeer;
 pub use lag::Lag;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::call_context::CallContext;
+use super::copying::CopyState;
 use super::dissemination::Disseminator;
 use super::failure_detector::{FailureDetector, KnownPeer};
 use super::lag::Lag;
@@ -313,6 +314,8 @@ impl Node {
             outgoing: Vec::new(),
         };
         action(disseminator, &mut context);
+        let is_up = |member| self.failure_detector.known_peer(member).is_some_and(|it| it.is_up);
+        disseminator.update_copy_state(is_up);
         for message in context.outgoing {
             self.queue_replica_message(kind, &message);
         }
@@ -336,6 +339,39 @@ impl Node {
                 bytes,
             });
         }
+    }
+}
+
+#[cfg_attr(
+    not(feature = "node"),
+    allow(dead_code, reason = "only a running node starts and stops")
+)]
+impl Node {
+    /// Returns whether a replica still has data to copy. One that has not started does.
+    pub(crate) fn copy_state(&self, kind: ReplicaKind) -> CopyState {
+        self.disseminators.get(&kind).map(|it| it.copy_state.clone()).unwrap_or_default()
+    }
+
+    /// Begins to pass the writes on before a stop. Another call adds the writes of the meantime.
+    pub(crate) fn leave(&mut self, now: Now) {
+        for kind in [ReplicaKind::Volatile, ReplicaKind::Durable] {
+            self.with_disseminator(kind, now, |it, context| it.leave(kind, context));
+        }
+    }
+
+    /// Returns false while the node waits for confirmations after [`Node::leave`].
+    pub(crate) fn may_stop(&mut self, now: Now) -> bool {
+        let mut may_stop = true;
+        // Each replica has to take note of its progress.
+        for disseminator in self.disseminators.values_mut() {
+            may_stop &= disseminator.may_stop(now.monotonic_ms);
+        }
+        may_stop
+    }
+
+    /// Returns the number of writes that [`Node::leave`] has not been able to pass on.
+    pub(crate) fn count_unconfirmed(&self, kind: ReplicaKind) -> usize {
+        self.disseminators.get(&kind).map_or(0, Disseminator::count_unconfirmed)
     }
 }
 

@@ -309,6 +309,9 @@ pub const CRDT_TOMBSTONES_DEFAULT: usize = 1_000_000;
 /// alone.
 pub const CRDT_CHUNK_BYTES: usize = 256 << 10;
 
+/// Maximum time for which a node that stops waits until others have its CRDT writes, in milliseconds.
+pub const CRDT_STOP_MS_MAX: u64 = 20_000;
+
 /// Maximum number of hash trie paths that two replicas compare in one message.
 pub const CRDT_TRIE_NODES_PER_MESSAGE_MAX: usize = 256;
 

@@ -1,4 +1,5 @@
-//! Readiness of a node: a majority confirms that the node can serve current data.
+//! Readiness of a node: a majority confirms that the node can serve current data, and its CRDT
+//! replicas have copied what they can reach.
 //!
 //! A confirmation needs messages to other nodes. If several probes arrive at the same time, they
 //! share one. Results are not kept, because a node can lose its connections at any time.
@@ -80,7 +81,7 @@ async fn read_from(node: &NodeHandle) -> CheckResult {
     }
     let read = node.request(Request::Read, READ_TIMEOUT);
     match timeout(Duration::from_millis(HTTP_PROBE_MS_MAX), read).await {
-        Ok(Ok(_)) => Ok(()),
+        Ok(Ok(_)) => node.crdt().why_unready().map_or(Ok(()), |why| Err(why.to_owned())),
         Ok(Err(failure)) => Err(failure.to_error().message().to_owned()),
         Err(_) => Err(format!("the node did not respond within {HTTP_PROBE_MS_MAX} ms")),
     }

@@ -13,7 +13,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use crate::core::kv::{Command, StateMachine};
 use crate::core::raft::{Failure, FailureReason, Request, Success};
 use crate::core::types::clock::Clock;
-use crate::network::protocol::{AppliedWrite, NodeStatus};
+use crate::network::protocol::{AppliedWrite, NodeStatus, Phase};
 
 use super::driver_inbox::{DetailedStatus, Input, PendingRequest, ResponseSender};
 use super::format::FormatPhase;
@@ -237,6 +237,10 @@ impl NodeHandle {
         self.inbox.send(Input::Status(response_sender)).await.ok()?;
         let mut details = response.await.ok()?;
         details.status.crdt = self.crdt.status().await.map(Box::new);
+        if let Phase::Member(member) = &mut details.status.phase {
+            let reasons = member.waits_for.take().into_iter().chain(self.crdt.waits_for());
+            member.waits_for = reasons.reduce(|first, second| format!("{first}; {second}"));
+        }
         Some(details)
     }
 

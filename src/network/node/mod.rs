@@ -225,6 +225,11 @@ impl ClusterNode {
             None => None,
         };
 
+        // Raft publishes the members to the CRDT replicas, and gossip reports which nodes are up.
+        let members = ClusterMembers { cluster: identity.cluster, ..ClusterMembers::default() };
+        let (members, members_receiver) = watch::channel(members);
+        let (gossip_sender, gossip) = watch::channel(None);
+
         // Requests wait in these channels until the tasks of the node run.
         let (inbox, inputs) = mpsc::channel(limit!(NODE_INBOX_MAX));
         let published = watch::Sender::new(PublishedState::empty());
@@ -234,6 +239,7 @@ impl ClusterNode {
             replica_disk.is_some(),
             format_phase.subscribe(),
             monitor.health.subscribe(),
+            members.subscribe(),
         );
         let handle = NodeHandle {
             inbox,
@@ -246,11 +252,6 @@ impl ClusterNode {
             direct_reads: Arc::default(),
             backup_permits: Arc::new(Semaphore::new(CLIENT_BACKUPS_MAX)),
         };
-
-        // Raft publishes the members to the CRDT replicas, and gossip reports which nodes are up.
-        let members = ClusterMembers { cluster: identity.cluster, ..ClusterMembers::default() };
-        let (members, members_receiver) = watch::channel(members);
-        let (gossip_sender, gossip) = watch::channel(None);
 
         log_node_start(&options, &identity);
         let listeners = start_listeners(&options, &identity, &handle, &members_receiver).await?;
@@ -295,6 +296,9 @@ impl ClusterNode {
 
     /// Stops the node after all queued writes are durable. A leader first hands over its role.
     /// The addresses are free afterwards.
+    ///
+    /// The node waits up to [`CRDT_STOP_MS_MAX`](crate::limits::CRDT_STOP_MS_MAX) until other members
+    /// have the writes of its CRDT replicas, and logs how many remain.
     pub async fn close(&self) {
         // The driver drops the sender when another member leads, or when none can.
         let (done, handed_over) = oneshot::channel();

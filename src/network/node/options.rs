@@ -94,6 +94,10 @@ pub trait NodeObserver: Send + Sync {
     ) {
     }
 
+    /// Reports a clean stop, with the number of writes that the node has logged as unconfirmed.
+    #[doc(hidden)]
+    fn replica_closed(&self, _space: ReplicaKind, _replica: &Replica, _unconfirmed: usize) {}
+
     /// Returns the simulated disk latency, for which the node waits in each operation of its storage.
     fn disk_wait(&self) -> Duration;
 

@@ -103,7 +103,7 @@ pub struct MemberStatus {
     /// blocked.
     ///
     /// The change may be this node's own request to join. A sole member that refuses calls gives
-    /// its reason here.
+    /// its reason here. What the CRDT replicas wait for comes last.
     pub waits_for: Option<String>,
 }
 
@@ -114,6 +114,18 @@ pub(crate) const MET_ANOTHER_CLUSTER: &str = "another cluster has the same secre
     instead, stop the other nodes and restart this one";
 
 impl MemberStatus {
+    // Reasons why the CRDT replicas keep a node unready. Clients of other releases recognize the texts.
+    pub(crate) const COPIES_REPLICAS: &str = "the node has yet to copy the data of the CRDT stores";
+    pub(crate) const PASSES_WRITES_ON: &str = "the node passes its CRDT writes on, and then stops";
+
+    /// Returns the state of the CRDT replicas in one word, if they keep the node from being ready.
+    #[cfg(feature = "grpc")]
+    pub(crate) fn unready_replicas(&self) -> Option<&'static str> {
+        let why = self.waits_for.as_ref()?;
+        let states = [(Self::COPIES_REPLICAS, "copying"), (Self::PASSES_WRITES_ON, "stopping")];
+        states.into_iter().find(|(reason, _)| why.ends_with(reason)).map(|(_, state)| state)
+    }
+
     /// Returns true if the node is a sole member that has met another cluster.
     pub(crate) fn refuses_calls(&self) -> bool {
         self.waits_for.as_ref().is_some_and(|why| why.starts_with("another cluster "))

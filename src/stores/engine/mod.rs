@@ -246,6 +246,14 @@ impl Plimsoll {
         boxed(self.shared.resources.node()?.host()).await
     }
 
+    /// Does the part of [`Plimsoll::close`] that a time limit must not cut short.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn pass_writes_on(&self) {
+        if let Ok(owner) = self.shared.resources.node() {
+            owner.pass_writes_on().await;
+        }
+    }
+
     /// Lets later writes give up the data folder when they end.
     #[cfg(feature = "cli")]
     pub(crate) fn write_as_guest(&self) {

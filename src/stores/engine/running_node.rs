@@ -142,6 +142,8 @@ impl RunningNode {
 
     /// Stops the node after its acknowledged writes are durable.
     pub(super) async fn close(&self) {
+        // This may take long, so the other processes keep their node meanwhile.
+        self.node.handle().crdt().pass_writes_on().await;
         self.is_closed.store(true, Ordering::SeqCst);
         if let Some(server) = &self.local_server {
             server.close().await;

@@ -66,6 +66,8 @@ async fn run(args: NodeArgs) -> Result<Exit, Error> {
             None
         }
     };
+    // The server still takes calls during this wait.
+    node.crdt().pass_writes_on().await;
     if let Some(server) = server {
         server.close().await;
     }

@@ -55,6 +55,14 @@ pub(super) struct MembershipMonitor {
 }
 
 impl MembershipMonitor {
+    /// Returns true if no outage or network fault has kept a running host from reaching `other`.
+    pub fn was_reachable_since_start_of(&self, other: u8, host: u8) -> bool {
+        let since_us = |host| self.running_since_us.get(&host).copied();
+        since_us(other).zip(since_us(host)).is_some_and(|(other_us, host_us)| {
+            other_us.max(self.last_network_fault_us) + TIME_TO_REACH_HOST_US < host_us
+        })
+    }
+
     /// Records the host on which each member runs. A member named `n1` runs on host 1.
     fn record_member_hosts(&mut self, status: &MemberStatus) {
         for (id, member) in &status.members {
@@ -184,6 +192,8 @@ impl Run {
 
     /// Checks that the leader has followed the membership rules since the previous check.
     pub(super) fn check_membership(&mut self, leader: &MemberStatus) -> Result<(), Violation> {
+        // Members can be ready only while they have a leader.
+        self.check_readiness()?;
         let Some(rules) = self.automatic_membership_rules() else { return Ok(()) };
 
         // Skip a status that is older than the last checked one, or taken during a voter change.

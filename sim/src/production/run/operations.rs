@@ -1,7 +1,9 @@
 //! Ends a run with one event of an operator's day: a stop of the leader, a disk that hangs, a
-//! restore, or a measurement of the latency.
+//! restore, or a measurement of the latency. A `rolling_restart` follows the last two.
 //!
 //! The event has writes of its own, so it follows the check of the clients' history.
+
+mod rolling_restart;
 
 use std::time::Duration;
 
@@ -32,7 +34,7 @@ use crate::promises::{
 };
 
 const PATIENCE: Duration = Duration::from_secs(5);
-/// A node stays for a moment after its last CRDT write, so the writes go on for two seconds.
+/// A node stays until its CRDT writes are confirmed, so the writes go on for two seconds.
 const WRITES_DURING_A_STOP: usize = 20;
 const WRITE_PAUSE: Duration = Duration::from_millis(100);
 const STALL_US: u64 = 3_600_000_000;
@@ -57,7 +59,11 @@ impl Run {
             });
         });
         let (promise, result) = result.await.expect("no fault ends the operator");
-        result.map_err(|error| promise.broken(error.to_string()))
+        result.map_err(|error| promise.broken(error.to_string()))?;
+        if matches!(event, 0 | 2) {
+            self.expect_restarts_to_lose_nothing().await?;
+        }
+        Ok(())
     }
 }
 

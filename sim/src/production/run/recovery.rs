@@ -41,6 +41,8 @@ impl Run {
     /// Runs the cluster for several election timeouts, and then checks that all members follow the
     /// same leader.
     pub(super) async fn expect_leader(&mut self) -> Result<(), Violation> {
+        self.expect_stops_to_end().await?;
+
         // All faults are repaired, so the cluster must elect a leader. An election can fail, for
         // example with a split vote, so allow time for several attempts.
         let election_timeout = Duration::from_micros(self.shared.lock().plan.election_us());

@@ -10,8 +10,9 @@ mod waits_for_the_deadline;
 pub(crate) use answered_in_time::{ANSWERED_IN_TIME, is_overdue};
 pub(crate) use applied_once::AppliedCommands;
 pub(crate) use operations::{
-    DURABLE_BEFORE_VISIBLE, LEADER_HANDS_OVER, TOKENS_OUTLIVE_A_RESTORE,
-    WATCHES_LEAVE_A_STALLED_NODE, WRITES_NEED_NO_TIMER,
+    DURABLE_BEFORE_VISIBLE, LEADER_HANDS_OVER, READY_AFTER_COPYING, READY_WITHOUT_A_SOURCE,
+    STOP_PASSES_WRITES_ON, TOKENS_OUTLIVE_A_RESTORE, WATCHES_LEAVE_A_STALLED_NODE,
+    WRITES_NEED_NO_TIMER,
 };
 pub(crate) use programs::*;
 pub(crate) use waits_for_the_deadline::check_timeout_is_not_early;

@@ -26,3 +26,18 @@ pub(crate) const WRITES_NEED_NO_TIMER: Promise = Promise {
     name: "writes need no timer",
     sentence: "in a healthy cluster, a write reaches a follower's watch without waiting for a heartbeat",
 };
+
+pub(crate) const READY_AFTER_COPYING: Promise = Promise {
+    name: "ready after copying",
+    sentence: "a node is not ready while it still has to copy CRDT data from a member within reach",
+};
+
+pub(crate) const READY_WITHOUT_A_SOURCE: Promise = Promise {
+    name: "ready without a source",
+    sentence: "a node becomes ready when no member within reach has CRDT data that it lacks",
+};
+
+pub(crate) const STOP_PASSES_WRITES_ON: Promise = Promise {
+    name: "stop passes writes on",
+    sentence: "a node that stops passes its CRDT writes on to a member within reach, or says how many remain",
+};

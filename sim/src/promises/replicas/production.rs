@@ -1,7 +1,7 @@
 //! Queries of the [`WriteLog`] that only `cargo madsim`, the simulation of the production node,
 //! needs.
 
-use plimsoll::crdt::{Author, WriteId};
+use plimsoll::crdt::{Author, WriteId, WriteIdSet};
 
 use super::WriteLog;
 
@@ -9,6 +9,19 @@ impl WriteLog {
     /// Returns the identity under which a node's replica writes, or None if it was never observed.
     pub fn author_at(&self, node: u8) -> Option<Author> {
         self.observed_replicas[usize::from(node)].author
+    }
+
+    pub fn received_at(&self, node: u8) -> &WriteIdSet {
+        &self.observed_replicas[usize::from(node)].received_writes
+    }
+
+    /// Returns true if the replica of `node` has not joined, and `source` has data for it.
+    pub fn could_join_through(&self, node: u8, source: u8) -> bool {
+        let [node, source] = [node, source].map(|it| &self.observed_replicas[usize::from(it)]);
+        !node.serves_clients
+            && source.serves_clients
+            && node.epoch == source.epoch
+            && !source.entries.is_empty()
     }
 
     /// Returns the number of writes that only the replica on this node has.

@@ -69,6 +69,8 @@ pub struct Replica {
     /// Number of times that this replica found that its values differed from a peer's values,
     /// although both had received the same writes. More than 0 indicates a bug.
     divergence_count: u64,
+    /// True if the node is about to stop, so that other members must not rely on its reports.
+    is_leaving: bool,
 }
 
 /// Writes that a replica has rejected for now, because their timestamps are too far in the future.
@@ -156,6 +158,7 @@ impl Replica {
             superseded_by: None,
             future_timestamp_count: 0,
             divergence_count: 0,
+            is_leaving: false,
         }
     }
 

@@ -175,8 +175,7 @@ impl Replica {
     }
 
     fn request_full_report(&self, peer: Author, now: Now) -> MessageResult {
-        // The message that carries a full report is called a digest.
-        let request = self.envelope(peer.member, Body::WantDigest, now);
+        let request = self.report_request(peer.member, now);
         MessageResult { reply: Some(request), ..MessageResult::default() }
     }
 

@@ -82,7 +82,8 @@ impl Replica {
         if !self.may_send_reports() {
             return None;
         }
-        let report = self.committed_state().report();
+        let mut report = self.committed_state().report();
+        report.has_joined &= !self.is_leaving;
         Some(self.envelope(to, Body::Digest(Box::new(report)), now))
     }
 
@@ -94,13 +95,29 @@ impl Replica {
     pub fn summary(&self, to: MemberId, now: Now) -> Option<Envelope> {
         // Replicas regularly report to each other which writes they have. A summary is the short
         // form of such a report, with hashes that the receiver compares with its own.
-        if !self.may_send_reports() {
+        if !self.may_send_reports() || self.is_leaving {
             return None;
         }
 
         // Report only the committed state, which a crash cannot take back.
         let summary = self.committed_state().summary();
         Some(self.envelope(to, Body::Summary(summary), now))
+    }
+
+    /// Returns a message that asks a member for its digest.
+    pub(crate) fn report_request(&self, to: MemberId, now: Now) -> Envelope {
+        self.envelope(to, Body::WantDigest, now)
+    }
+
+    /// Marks all further digests as those of a replica that has not joined, and ends the summaries.
+    #[cfg(feature = "gossip")]
+    pub(crate) const fn announce_departure(&mut self) {
+        self.is_leaving = true;
+    }
+
+    #[cfg(feature = "gossip")]
+    pub(crate) fn other_members(&self) -> impl Iterator<Item = MemberId> {
+        self.state.other_members()
     }
 
     /// Returns true if this replica has joined the cluster and is still a member.

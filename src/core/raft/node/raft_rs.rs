@@ -88,7 +88,7 @@ impl Node {
         to_raft_ids(&self.configuration().voters)
     }
 
-    pub(super) fn is_sole_voter(&self) -> bool {
+    pub(crate) fn is_sole_voter(&self) -> bool {
         !self.is_in_joint_consensus() && self.configuration().voters == [self.id.0]
     }
 

@@ -176,12 +176,15 @@ impl RunningMember {
 
     /// Notifies the node's other tasks if the cluster id or the members have changed.
     pub(super) fn publish_members(&self) {
-        let mut addresses = BTreeMap::new();
+        let (mut addresses, mut names) = (BTreeMap::new(), BTreeMap::new());
         for (id, member) in self.node.members() {
             addresses.insert(MemberId(id.0), Arc::from(member.address.as_str()));
+            names.insert(MemberId(id.0), member.name.clone());
         }
         let cluster = self.driver.identity.cluster;
-        let members = ClusterMembers { cluster, list: self.member_list(), addresses };
+        let is_sole_voter = self.node.is_sole_voter();
+        let members =
+            ClusterMembers { cluster, list: self.member_list(), addresses, names, is_sole_voter };
 
         // Wake the subscribers only if something has changed.
         self.driver.members.send_if_modified(|published| {

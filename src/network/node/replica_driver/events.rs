@@ -4,6 +4,7 @@
 //! happened. It has no influence on the replicas.
 
 use std::collections::BTreeMap;
+use std::io::Write as _;
 
 use tracing::{error, info, warn};
 
@@ -185,6 +186,28 @@ impl EventLogger {
             );
         }
         self.logged_conflicts = conflicts;
+    }
+
+    /// Logs that the node stops with writes that may be nowhere else.
+    ///
+    /// No call can return this loss, so a process without a log gets it on standard error.
+    pub fn log_unconfirmed_writes(&self, kind: ReplicaKind, count: usize) {
+        let (node, space) = (&self.name, kind.as_str());
+        let effect = match kind {
+            ReplicaKind::Volatile => "they may be lost",
+            ReplicaKind::Durable => "other nodes may lack them until this one runs again",
+        };
+        warn!(
+            target: CRDT, node, space, unconfirmed_writes = count, effect,
+            "stops with writes that no other node has confirmed"
+        );
+        if !tracing::dispatcher::has_been_set() && !cfg!(simulated) {
+            _ = writeln!(
+                std::io::stderr(),
+                "warning: no other node has confirmed {count} of the writes to {space} CRDT stores \
+                 before this node stopped; {effect}"
+            );
+        }
     }
 
     /// Logs that the disk of the replicas has failed, with the reason.

@@ -11,8 +11,9 @@ use tokio::time::{Instant, timeout};
 use super::durability::DurabilityDecisions;
 use super::gossip_queue::GossipSender;
 use super::writes::{Write, WriteAction};
-use crate::core::crdt::{Replica, ReplicaRejection, WriteResult};
-use crate::core::gossip::ReplicaKind;
+use super::{ClusterMembers, REPLICA_KINDS};
+use crate::core::crdt::{MemberId, Replica, ReplicaRejection, WriteResult};
+use crate::core::gossip::{CopyState, ReplicaKind};
 use crate::core::kv::QualifiedKey;
 use crate::core::raft::sole_member::Service;
 use crate::core::raft::{Failure, FailureReason};
@@ -24,7 +25,7 @@ use crate::core::types::limits::CRDT_CLOCK_BOUND_MS_DEFAULT;
 use crate::core::types::value::Encoded;
 use crate::network::node::format::FormatPhase;
 use crate::network::node::health::Health;
-use crate::network::protocol::{CrdtStatus, time_left};
+use crate::network::protocol::{CrdtStatus, MemberStatus, time_left};
 
 /// Handle through which a program uses the CRDT replicas of a running node. Clones refer to the
 /// same node.
@@ -43,11 +44,15 @@ pub struct CrdtHandle {
     pub(super) has_disk: bool,
     pub(super) format_phase: watch::Receiver<FormatPhase>,
     pub(super) health: watch::Receiver<Health>,
+    pub(super) members: watch::Receiver<ClusterMembers>,
 }
 
 /// Request to the background task that runs the CRDT replicas.
 pub(super) enum Request {
     Write(Write),
+    /// Passes the writes on before a stop, and drops the sender afterwards.
+    #[cfg_attr(not(feature = "store"), allow(dead_code, reason = "only an engine sends it"))]
+    Leave(oneshot::Sender<()>),
     Status(oneshot::Sender<Box<CrdtStatus>>),
 }
 
@@ -59,6 +64,9 @@ pub(in crate::network::node) struct PublishedReplicas {
     pub replicas: BTreeMap<ReplicaKind, Replica>,
     /// Records for each CRDT namespace whether the cluster stores it on disk or only in memory.
     pub durability: Arc<DurabilityDecisions>,
+    /// State of each replica, in the order of [`REPLICA_KINDS`].
+    pub copy_states: [CopyState; 2],
+    pub is_leaving: bool,
     /// Reason why the replicas have stopped. None while they run.
     pub stop_reason: Option<String>,
 }
@@ -171,8 +179,77 @@ impl CrdtHandle {
                 );
                 Error::unavailable(message).with_detail("reason", "clock")
             }
+            _ => self.explain_with(&self.published.borrow(), kind, rejection),
+        }
+    }
+
+    /// Converts a rejection, and names the members without which the replica can't join.
+    fn explain_with(
+        &self,
+        copies: &PublishedReplicas,
+        kind: ReplicaKind,
+        rejection: ReplicaRejection,
+    ) -> Error {
+        match self.describe_absent_members(copies, kind) {
+            Some(message) if rejection == ReplicaRejection::NotJoined => {
+                Error::unavailable(message).with_detail("reason", "not_joined")
+            }
             _ => rejection_error(rejection),
         }
+    }
+
+    /// Returns None unless absent members keep the replica from joining.
+    fn describe_absent_members(
+        &self,
+        copies: &PublishedReplicas,
+        kind: ReplicaKind,
+    ) -> Option<String> {
+        let (_, state) = REPLICA_KINDS.iter().zip(&copies.copy_states).find(|it| *it.0 == kind)?;
+        let CopyState::WaitsFor { absent, .. } = state else { return None };
+        if absent.is_empty() || copies.readable_replica(kind).is_ok() {
+            return None;
+        }
+        let names = &self.members.borrow().names;
+        let name_of = |id: &MemberId| match names.get(id) {
+            Some(name) => format!("{name:?}"),
+            None => format!("{:016x}", id.0),
+        };
+        let mut absent: Vec<_> = absent.iter().map(name_of).collect();
+        absent.sort();
+        Some(format!(
+            "the {} replica has not joined the other replicas yet: it waits for {}, where the only \
+             copy of the data may be; start each missing member, or give it up for good with \
+             plimsoll member remove NAME",
+            kind.as_str(),
+            absent.join(", ")
+        ))
+    }
+
+    /// Returns the reason if the replicas keep the node from being ready.
+    pub(crate) fn why_unready(&self) -> Option<&'static str> {
+        let copies = self.published.borrow();
+        if copies.is_leaving {
+            return Some(MemberStatus::PASSES_WRITES_ON);
+        }
+        let is_sole_voter = self.members.borrow().is_sole_voter;
+        let is_copying =
+            self.has_disk && !copies.copy_states.iter().all(|it| it.is_ready(is_sole_voter));
+        is_copying.then_some(MemberStatus::COPIES_REPLICAS)
+    }
+
+    /// Returns the replicas' part of the answer to `/readyz`.
+    #[cfg(simulated)]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.why_unready().is_none()
+    }
+
+    /// Describes what the replicas wait for. The reason why the node is not ready comes last.
+    pub(in crate::network::node) fn waits_for(&self) -> impl Iterator<Item = String> {
+        let describe = |kind| self.describe_absent_members(&self.published.borrow(), kind);
+        let absent = REPLICA_KINDS.into_iter().find_map(describe);
+        absent.into_iter().chain(self.why_unready().map(str::to_owned))
     }
 
     /// Returns a copy of this node's durable or volatile CRDT replica, with all acknowledged
@@ -210,7 +287,9 @@ impl CrdtHandle {
             return Err(stopped_error(&latest_copies));
         }
 
-        let replica = latest_copies.readable_replica(kind).map_err(rejection_error)?;
+        let replica = latest_copies
+            .readable_replica(kind)
+            .map_err(|rejection| self.explain_with(&latest_copies, kind, rejection))?;
         Ok(read(replica))
     }
 
@@ -267,6 +346,20 @@ impl CrdtHandle {
         let (status_sender, status_receiver) = oneshot::channel();
         self.requests.send(Request::Status(status_sender)).await.ok()?;
         status_receiver.await.ok().map(|status| *status)
+    }
+
+    /// Waits until other members have the writes so far, while the node still serves all calls.
+    /// The caller must close the node afterwards.
+    #[cfg(feature = "store")]
+    pub(crate) async fn pass_writes_on(&self) {
+        let (done, has_ended) = oneshot::channel();
+        let departure = async {
+            _ = self.requests.send(Request::Leave(done)).await;
+            _ = has_ended.await;
+        };
+        // The task takes no requests while a write waits for a disk that hangs.
+        let time_limit = Duration::from_millis(crate::core::types::limits::CRDT_STOP_MS_MAX);
+        _ = timeout(time_limit, departure).await;
     }
 
     /// Stops gossip and the CRDT replicas, and waits until all of their writes have ended.

@@ -87,6 +87,9 @@ pub(super) struct ClusterMembers {
     /// Ids of the members, with a version number that grows whenever a member is added or removed.
     pub list: MemberList,
     pub addresses: BTreeMap<MemberId, Arc<str>>,
+    pub names: BTreeMap<MemberId, String>,
+    /// True if this node is a majority by itself.
+    pub is_sole_voter: bool,
 }
 
 /// Settings and channels of the background task that runs gossip and the CRDT replicas.
@@ -128,6 +131,7 @@ pub(super) fn channels(
     has_disk: bool,
     format_phase: watch::Receiver<FormatPhase>,
     health: watch::Receiver<Health>,
+    members: watch::Receiver<ClusterMembers>,
 ) -> (CrdtHandle, TaskChannels) {
     let (request_sender, request_receiver) = mpsc::channel(limit!(CRDT_INBOX_MAX));
     let (gossip_sender, gossip_receiver) = gossip_queue::channel();
@@ -144,6 +148,7 @@ pub(super) fn channels(
         has_disk,
         format_phase,
         health,
+        members,
     };
     let task_channels = TaskChannels {
         requests: request_receiver,

@@ -8,17 +8,19 @@
 //! 1. The task publishes the replicas before it responds to writes, so that a caller can read its
 //!    own write.
 //! 2. Member lists and timestamp limits are durable before the replicas use them.
-//! 3. The task never waits for other nodes. It waits for the disk only when it ends.
+//! 3. The task waits for other nodes and for the disk only when it ends.
 
 mod members;
 mod output;
 mod status;
+mod stop;
 
 use std::sync::Arc;
 
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Duration, sleep};
 
+use self::stop::Stage;
 use super::disk::ReplicaDisk;
 use super::durability::DurabilityDecisions;
 use super::events::EventLogger;
@@ -39,12 +41,6 @@ const MESSAGES_PER_BATCH_MAX: usize = 64;
 ///
 /// A report logs recent events, and informs the Raft task which peers are up.
 const REPORT_INTERVAL_MS: u64 = 100;
-/// Time in milliseconds for which a stopping node stays up after its last write, so that the write
-/// can reach other nodes.
-///
-/// Large values take longest. The node only announces them, and its peers fetch them about 0.6 s
-/// later.
-const SHUTDOWN_LINGER_MS: u64 = 1_500;
 
 /// Background task that runs gossip and the CRDT replicas of a node.
 pub(super) struct ReplicaDriver {
@@ -64,8 +60,11 @@ pub(super) struct ReplicaDriver {
     next_status_report_ms: u64,
     /// Monotonic time at which a client last wrote to this node's CRDT replicas.
     last_write_ms: Option<u64>,
-    /// Time at which the driver stops, on the monotonic clock. None until shutdown begins.
-    shutdown_deadline_ms: Option<u64>,
+    stage: Stage,
+    /// True once the node has been told that it will stop.
+    is_leaving: bool,
+    /// Dropping these senders wakes the callers that wait until the writes are passed on.
+    waiting_for_departure: Vec<oneshot::Sender<()>>,
 }
 
 impl ReplicaDriver {
@@ -84,7 +83,9 @@ impl ReplicaDriver {
             started_ms: context.monotonic_ms(),
             next_status_report_ms: 0,
             last_write_ms: None,
-            shutdown_deadline_ms: None,
+            stage: Stage::Serving,
+            is_leaving: false,
+            waiting_for_departure: Vec::new(),
             context,
             channels,
         }
@@ -97,6 +98,7 @@ impl ReplicaDriver {
         let raft_task_inbox = self.context.driver.clone();
         let _panic_guard = PanicGuard(raft_task_inbox.clone());
         let result = self.run_event_loop().await;
+        self.report_unconfirmed_writes();
 
         // Report an error too, unless the Raft task has already stopped.
         if let Err(reason) = &result
@@ -130,11 +132,13 @@ impl ReplicaDriver {
         self.decide_durability();
         loop {
             self.process_output();
+            if self.continue_shutdown(self.now()) {
+                return self.finish_writes().await;
+            }
 
-            // Wait for the next event, at most until the next timer or the shutdown is due.
-            let is_shutting_down = self.shutdown_deadline_ms.is_some();
-            let due_ms =
-                self.gossip_node.due_ms().min(self.shutdown_deadline_ms.unwrap_or(u64::MAX));
+            // Wait for the next event, at most until the next timer is due.
+            let is_shutting_down = self.stage != Stage::Serving;
+            let due_ms = self.gossip_node.due_ms();
             let pause = Duration::from_millis(due_ms.saturating_sub(self.now().monotonic_ms));
             let accepts_requests = self.accepts_requests();
 
@@ -170,18 +174,13 @@ impl ReplicaDriver {
             }
             self.handle_queued_messages(now);
             self.tick_if_due(now);
-            if self.shutdown_deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now.monotonic_ms)
-            {
-                return self.finish_writes().await;
-            }
         }
     }
 
     /// Returns true if the CRDT replicas can take another client request from their queue.
     fn accepts_requests(&self) -> bool {
-        let is_shutting_down = self.shutdown_deadline_ms.is_some();
         // While writes are blocked, new writes would only pile up behind them.
-        !is_shutting_down && !self.writes.has_blocked_writes()
+        self.stage == Stage::Serving && !self.writes.has_blocked_writes()
     }
 
     fn handle_queued_requests(&mut self, now: Now) {
@@ -201,6 +200,11 @@ impl ReplicaDriver {
             Request::Write(write) => {
                 self.last_write_ms = Some(now.monotonic_ms);
                 self.writes.execute(write, &mut self.gossip_node, now);
+            }
+            Request::Leave(done) => {
+                self.is_leaving = true;
+                self.gossip_node.leave(now);
+                self.waiting_for_departure.push(done);
             }
             Request::Status(status_sender) => {
                 // The caller may have gone away.
@@ -266,20 +270,6 @@ impl ReplicaDriver {
             Progress::LogCompacted => {}
         }
         Ok(())
-    }
-
-    /// Makes the CRDT replicas stop accepting requests, and schedules the end of their task.
-    fn begin_shutdown(&mut self) {
-        // Stay up for a short time after the last write, so that the write can reach our peers.
-        let has_live_peers = self.gossip_node.peers().any(|peer| peer.is_up);
-        self.shutdown_deadline_ms = match self.last_write_ms {
-            Some(last_write_ms) if has_live_peers => Some(last_write_ms + SHUTDOWN_LINGER_MS),
-            _ => Some(0), // A deadline in the past stops us at once.
-        };
-
-        // Drop the queued requests, so that their callers fail at once.
-        self.channels.requests.close();
-        while self.channels.requests.try_recv().is_ok() {}
     }
 
     /// Completes or rejects all pending writes before the node stops.

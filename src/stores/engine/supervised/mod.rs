@@ -105,6 +105,15 @@ impl NodeOwner {
         Ok(self.lent[usize::from(route.node().is_some())].get_or_init(|| route))
     }
 
+    /// Waits until other members have the CRDT writes of the node, if it runs in this process.
+    #[cfg(feature = "cli")]
+    pub async fn pass_writes_on(&self) {
+        let route = self.node.state.borrow().working_route();
+        if let Some(node) = route.as_deref().and_then(OpenNode::node) {
+            node.handle().crdt().pass_writes_on().await;
+        }
+    }
+
     /// Stops the node if it runs in this process, and prevents later starts.
     pub async fn close(&self) {
         self.node.state.send_modify(|state| state.is_closed = true);

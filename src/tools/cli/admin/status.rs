@@ -244,6 +244,11 @@ fn replica_state(status: &NodeStatus) -> String {
     if replicas.iter().any(|replica| !replica.has_joined) {
         return "joining".to_owned();
     }
+    if let Phase::Member(member) = &status.phase
+        && let Some(state) = member.unready_replicas()
+    {
+        return state.to_owned();
+    }
     let blocker_counts = replicas.iter().map(|replica| tombstone_blockers(replica).len());
     match blocker_counts.max().unwrap_or(0) {
         0 => "whole".to_owned(), // The healthy state.
@@ -253,9 +258,14 @@ fn replica_state(status: &NodeStatus) -> String {
 
 /// Returns the members that block the removal of a replica's tombstones.
 ///
-/// A tombstone must stay while any member may have missed the delete.
+/// A tombstone must stay while any member may have missed the delete. A replica that has not copied
+/// from every member waits for them even without tombstones.
 fn tombstone_blockers(replica: &ReplicaStatus) -> &[MemberId] {
-    if replica.tombstones == 0 { &[] } else { &replica.blocking }
+    if replica.tombstones == 0 && (replica.is_whole || !replica.has_joined) {
+        &[]
+    } else {
+        &replica.blocking
+    }
 }
 
 /// Returns one table row for each CRDT replica of a node.

@@ -106,6 +106,8 @@ async fn run_parts(folder: &Path, history_file: Option<&File>) -> DemoResult<()>
     kill_nodes_under_load(&mut cluster, &engine).await?;
     partition::write_during_partition(&cluster).await?;
     engine.close().await;
+    // The data is meant to end with the demo, so the last node need not warn of that.
+    _ = tracing::subscriber::set_global_default(tracing::subscriber::NoSubscriber::new());
     cluster.close().await;
     verdict::check_history(cluster.into_history(), history_file)
 }

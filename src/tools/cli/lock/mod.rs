@@ -54,6 +54,8 @@ pub async fn lock(args: LockArgs) -> Result<Exit, Error> {
                 Ok(lock) => (run_and_release(&args, &lock, &mut signals).await, Some(lock)),
                 Err(exit) => (exit, None),
             };
+            // The command may have written through the node of this process.
+            opened.engine.pass_writes_on().await;
             _ = timeout(TIME_TO_CLEAN_UP, opened.close()).await;
             drop(lock);
             exit

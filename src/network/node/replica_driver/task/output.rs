@@ -107,6 +107,8 @@ impl ReplicaDriver {
         self.channels.replica_copies.send_replace(PublishedReplicas {
             replicas,
             durability,
+            copy_states: REPLICA_KINDS.map(|kind| self.gossip_node.copy_state(kind)),
+            is_leaving: self.is_leaving,
             stop_reason: None, // We're still running.
         });
     }

@@ -1,0 +1,130 @@
+//! What a replica has heard from the other members since it started.
+//!
+//! `copying` decides from it when the node is ready, and `departure` when the node may stop. The
+//! safety of the replica depends on neither.
+//!
+//! Time is counted in gossip rounds, so that a pause of this process is not taken for the silence
+//! of the others.
+
+use std::collections::BTreeMap;
+
+use crate::core::crdt::{Author, Body, Envelope, ExchangeId, MemberId, Replica, WriteIdSet};
+
+/// Silence after which even a member that seemed to run counts as absent, in milliseconds.
+pub(super) const ABSENT_AFTER_MS: u64 = 15_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Contacts {
+    /// Total length of the gossip rounds so far, in milliseconds.
+    pub age_ms: u64,
+    /// Number of requests so far with which other members have continued to copy this replica.
+    pub chunks_served: u64,
+    /// `age_ms` at the first message after a time of isolation, or 0.
+    pub connected_ms: u64,
+    /// `age_ms` at the last message of any member.
+    heard_ms: Option<u64>,
+    by_member: BTreeMap<MemberId, Contact>,
+}
+
+/// Knowledge about one incarnation of a member.
+#[derive(Debug)]
+pub(super) struct Contact {
+    author: Author,
+    /// [`Contacts::age_ms`] at the last message.
+    pub heard_ms: u64,
+    /// None until a message shows whether the member has joined.
+    pub has_joined: Option<bool>,
+    pub is_leaving: bool,
+    /// The writes in the first report after the member had joined.
+    pub first_writes: Option<WriteIdSet>,
+    /// The writes in all such reports.
+    pub writes: WriteIdSet,
+    /// True if the member has sent any message since [`Contacts::start_roll_call`].
+    pub has_spoken: bool,
+    /// True if it has sent a report since then.
+    pub has_reported: bool,
+    last_request: Option<(ExchangeId, u64)>,
+}
+
+impl Contacts {
+    /// Returns None if the newest known incarnation of the member has sent nothing.
+    pub fn of(&self, member: MemberId, replica: &Replica) -> Option<&Contact> {
+        self.by_member.get(&member).filter(|contact| !replica.is_outdated(contact.author))
+    }
+
+    pub fn is_isolated(&self) -> bool {
+        self.heard_ms.is_none_or(|heard_ms| self.age_ms - heard_ms >= ABSENT_AFTER_MS)
+    }
+
+    pub fn record_message(&mut self, envelope: &Envelope) {
+        if self.is_isolated() {
+            self.connected_ms = self.age_ms;
+        }
+        self.heard_ms = Some(self.age_ms);
+        let sender = envelope.from;
+        let contact = self.by_member.entry(sender.member).or_insert_with(|| Contact::new(sender));
+        if sender.incarnation < contact.author.incarnation {
+            return;
+        }
+        if sender != contact.author {
+            *contact = Contact::new(sender);
+        }
+        (contact.heard_ms, contact.has_spoken) = (self.age_ms, true);
+        match &envelope.body {
+            Body::Ask(request) => {
+                let position = Some((request.exchange, request.step));
+                // Any step but the first proves that an answer has arrived.
+                if request.step > 0 && position > contact.last_request {
+                    contact.last_request = position;
+                    self.chunks_served += 1;
+                }
+            }
+            Body::Answer(answer) if answer.image.has_joined => {
+                self.record_writes(sender, &answer.image.coverage);
+            }
+            Body::Answer(_) => _ = contact.has_joined.get_or_insert(false),
+            // Only a replica that has joined sends the other kinds.
+            Body::Push(_) | Body::WantDigest => contact.has_joined = Some(true),
+            Body::Summary(_) => (contact.has_joined, contact.is_leaving) = (Some(true), false),
+            Body::Digest(report) => {
+                (contact.has_joined, contact.is_leaving) = (Some(true), !report.has_joined);
+            }
+        }
+    }
+
+    /// Records a report of a member that has joined.
+    pub fn record_writes(&mut self, sender: Author, writes: &WriteIdSet) {
+        let contact = self.by_member.get_mut(&sender.member);
+        let Some(contact) = contact.filter(|contact| contact.author == sender) else { return };
+        (contact.has_joined, contact.has_reported) = (Some(true), true);
+        contact.first_writes.get_or_insert_with(|| writes.clone());
+        contact.writes.insert_all(writes);
+    }
+
+    /// Begins to find out which members still run.
+    pub fn start_roll_call(&mut self) {
+        for contact in self.by_member.values_mut() {
+            (contact.has_spoken, contact.has_reported) = (false, false);
+        }
+    }
+
+    pub fn retain(&mut self, is_member: impl Fn(&MemberId) -> bool) {
+        self.by_member.retain(|member, _| is_member(member));
+    }
+}
+
+impl Contact {
+    fn new(author: Author) -> Self {
+        Self {
+            author,
+            heard_ms: 0,
+            has_joined: None,
+            is_leaving: false,
+            first_writes: None,
+            writes: WriteIdSet::default(),
+            has_spoken: false,
+            has_reported: false,
+            last_request: None,
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Tests CRDT stores while real processes stop and start: readiness, the clean stop, absent members.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::Stdio;
+
+use crate::support::processes::{PATIENCE, Processes};
+use crate::support::program::{Signal, ended, plimsoll, run};
+
+/// Starts three nodes whose store `app:sessions` is volatile.
+fn cluster() -> Processes {
+    let mut processes = Processes::made();
+    for node in 0..3 {
+        processes.edit(node, |text| text.replace("durable: true", "durable: false"));
+    }
+    processes.run_all();
+    for node in 0..3 {
+        prints(&processes, node, &["set", "crdt:sessions", "first", "1"], "true");
+    }
+    processes.wait(PATIENCE, || {
+        let (_, text) = processes.cli(&["status", "--json"]);
+        let in_sync = text.matches(r#""missing":0,"unconfirmed":0"#).count();
+        (in_sync == 12).then_some(()).ok_or(text)
+    });
+    processes
+}
+
+fn prints(processes: &Processes, node: usize, arguments: &[&str], part: &str) {
+    processes.wait(PATIENCE, || {
+        let (_, text) = processes.cli_at([node], arguments);
+        text.contains(part).then_some(()).ok_or(text)
+    });
+}
+
+fn readyz_says(processes: &Processes, node: usize, part: &str) {
+    let mut address = processes.grpc_address(node);
+    address.set_port(address.port() - 1);
+    let probe = || -> std::io::Result<String> {
+        let (mut stream, mut text) = (TcpStream::connect(address)?, String::new());
+        stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: n\r\n\r\n")?;
+        stream.read_to_string(&mut text).map(|_| text)
+    };
+    processes.wait(PATIENCE, || {
+        let text = probe().map_err(|error| error.to_string())?;
+        text.contains(part).then_some(()).ok_or(text)
+    });
+}
+
+#[test]
+fn rolling_restart_that_waits_for_readiness_keeps_a_volatile_store() {
+    let mut processes = cluster();
+    let large = "x".repeat(100_000);
+    for node in 0..3 {
+        assert!(processes.cli_at([node], &["set", "crdt:sessions", &node.to_string(), &large]).0);
+        processes.signal(node, Signal::TERM);
+        assert!(processes.ended(node).0.success());
+        processes.run(node);
+        readyz_says(&processes, node, "200 OK");
+        assert!(processes.cli_at([node], &["get", "crdt:sessions", "first"]).0);
+    }
+    for key in ["0", "1", "2"] {
+        prints(&processes, 0, &["get", "crdt:sessions", key], &large);
+    }
+    assert!(!processes.logs().contains("unconfirmed_writes"), "{}", processes.logs());
+
+    // The last node of the cluster says what ends with it.
+    for node in 0..3 {
+        processes.signal(node, Signal::TERM);
+        processes.ended(node);
+    }
+    assert!(processes.log(2).contains("unconfirmed_writes=4"), "{}", processes.logs());
+}
+
+#[test]
+fn two_empty_replicas_become_ready_and_name_the_missing_member() {
+    let mut processes = cluster();
+    (0..3).for_each(|node| processes.kill(node));
+    (0..2).for_each(|node| processes.run(node));
+    (0..2).for_each(|node| readyz_says(&processes, node, "200 OK"));
+    let set = ["set", "crdt:sessions", "k", "v"];
+    for call in [&set[..], &["get", "crdt:sessions", "k"], &["status"]] {
+        prints(&processes, 0, call, r#"waits for "n3", where"#);
+    }
+    let (is_done, text) = processes.cli_at([0], &["member", "remove", "n3"]);
+    assert!(is_done, "{text}");
+    prints(&processes, 0, &set, "true");
+}
+
+#[test]
+fn ending_program_serves_other_processes_and_counts_its_unconfirmed_writes() {
+    let mut processes = cluster();
+    processes.kill(0);
+    let script = r#"
+        local sessions, time = assert(require("store").get("app:sessions")), require("time")
+        for _ = 1, 1200 do
+            if sessions:has("go") then break end
+            time.sleep(0.05)
+        end
+        for key = 1, 6 do assert(sessions:set("k" .. key, key)) end"#;
+    let (folder, config) = (processes.folder.path().to_owned(), "--config=c/n1/plimsoll.yaml");
+    fs::write(folder.join("writer.lua"), script).unwrap();
+    let mut program = plimsoll(&folder, &["run", config, "writer.lua"]);
+    let program = program.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    readyz_says(&processes, 0, "200 OK");
+    (1..3).for_each(|node| processes.kill(node));
+    assert_eq!(run(&folder, &["set", config, "app:sessions", "go", "1"]).code, 0);
+
+    prints(&processes, 0, &["status"], "stopping");
+    let late = run(&folder, &["set", config, "app:sessions", "late", "1"]);
+    assert_eq!(late.code, 0, "{}", late.stderr);
+    let ran = ended(program);
+    assert!(ran.code == 0 && ran.stderr.contains("confirmed 8 of the writes"), "{}", ran.stderr);
+}
