@@ -128,6 +128,28 @@ fn levels_and_targets_filter_what_is_written() {
 }
 
 #[test]
+fn node_warns_once_before_the_limit_on_tombstones() {
+    let node = Node::new();
+    let path = node.folder.path().join("plimsoll.yaml");
+    let store = "[{name: s, kind: store.kv.crdt, namespace: s}]";
+    let crdt = "  crdt: {max_tombstones: 10, clock_bound: 60s}\n";
+    fs::write(&path, fs::read_to_string(&path).unwrap().replace("[]", store) + crdt).unwrap();
+    // An expired key stays for the bound of the clocks.
+    let script = r#"local store = require("store").get("app:s")
+        for key = 1, 9 do assert(store:set("k" .. key, 1, 0.001)) end
+        require("time").sleep(0.01)
+        assert(store:set("last", 1))"#;
+    fs::write(node.folder.path().join("app.lua"), script).unwrap();
+    let mut child = node.command(&[]).spawn().unwrap();
+    node.wait_until_ready(&mut child);
+    let ran = plimsoll(&node.folder, &["run", "--config", "plimsoll.yaml", "app.lua"]).output();
+    signal(&child, Signal::TERM);
+    stderr_of(&ran.unwrap());
+    let log = stderr_of(&child.wait_with_output().unwrap());
+    assert_eq!(log.matches("close to crdt.max_tombstones").count(), 1, "{log}");
+}
+
+#[test]
 fn invalid_log_filter_is_wrong_usage() {
     let node = Node::new();
     for filter in ["loud", "info,loud", "info,plimsoll::net=loud", "a=b=c", ""] {

@@ -305,3 +305,44 @@ fn entries_of_a_damaged_snapshot_are_saved_only_on_request() {
         assert_eq!(succeed(&new, &["export", RAFT]), saved);
     }
 }
+
+#[test]
+fn conditions_are_replayed_without_a_snapshot_unless_the_cluster_was_restored() {
+    let script = r#"local store = require("store").get("app:deployments")
+        for n = 1, 3 do store:put("owner", n, {only_if_absent = true}) end
+        for _ = 1, tonumber(...) do assert(store:increment("count")) end"#;
+    let (old, backup) = (tempdir().unwrap(), tempdir().unwrap());
+    let backup = backup.path().join("saved");
+    succeed(&old, &["set", RAFT, "owner", "0"]);
+    succeed(&old, &["backup", backup.to_str().unwrap()]);
+    let all = "{\"key\":\"count\",\"value\":5}\n{\"key\":\"owner\",\"value\":1}\n";
+    // Without increments, only the damaged file shows the restore. Without the file, only they do.
+    for (is_restored, increments, damaged_text) in [
+        (false, "5", Some("PLIMKV")),
+        (false, "5", Some("PLIMSNP")),
+        (false, "5", None),
+        (true, "0", Some("PLIMKV")),
+        (true, "0", Some("owner")),
+        (true, "5", None),
+    ] {
+        let (folder, new) = (tempdir().unwrap(), tempdir().unwrap());
+        if is_restored {
+            succeed(&folder, &["restore", backup.to_str().unwrap()]);
+        }
+        fs::write(folder.path().join("app.lua"), script).unwrap();
+        succeed(&folder, &["run", "app.lua", increments]);
+        let path = folder.path().join(".plimsoll/_sys/raft/snapshot-0000000000000001");
+        let mut bytes = fs::read(&path).unwrap();
+        fs::remove_file(&path).unwrap();
+        if let Some(text) = damaged_text {
+            let start = bytes.windows(text.len()).position(|it| it == text.as_bytes()).unwrap();
+            bytes[start] = 0xff;
+            fs::write(&path, bytes).unwrap();
+        }
+
+        let target = new.path().join(".plimsoll");
+        let report = succeed(&folder, &["check-data", "--save-to", target.to_str().unwrap()]);
+        assert_eq!(report.contains("under a condition to owner"), is_restored, "{report}");
+        assert_eq!(succeed(&new, &["export", RAFT]), if is_restored { "" } else { all });
+    }
+}

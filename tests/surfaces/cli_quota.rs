@@ -57,6 +57,43 @@ fn node_with_full_memory_starts_again_and_deletes() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn full_store_is_read_saved_and_salvaged_in_the_same_memory() {
+    // A process can end before it has removed its older snapshot. The restore puts all data into one.
+    let script = r#"export TOKIO_WORKER_THREADS=2; ulimit -d 260000; raft=.plimsoll/_sys/raft
+"$0" run "$1" 4000 | cut -f 1; "$0" backup saved >&2; rm -r .plimsoll; cat saved | "$0" restore - >&2
+"$0" recover --data-dir .plimsoll --force-new-cluster >&2
+"$0" has app:deployments k1 >&2; "$0" backup saved >&2
+printf '!' | dd of="$(ls $raft/snapshot-* | tail -n 1)" bs=1 seek=1 conv=notrunc
+for flag in '' --unverified; do
+  "$0" check-data --save-to "new$flag" $flag >&2
+  "$0" check-data "new$flag" | sed -n '1s/.*keys: //p'
+done"#;
+    let counts = shell(&[], script);
+    assert_eq!(counts, [counts[0].as_str(); 3]);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn crdt_store_stops_at_the_memory_and_leaves_raft_alive() {
+    for (durable, counts) in [(false, 1_100..1_200), (true, 450..500)] {
+        let script = format!(
+            r#"export TOKIO_WORKER_THREADS=2; ulimit -d 260000
+echo "{{version: '1.0', namespace: app, cluster: {{enabled: true, raft: {{data_dir: data, quota: 100kB}}}},
+  entries: [{{name: deployments, kind: store.kv.crdt, namespace: d, durable: {durable}}},
+    {{name: raft, kind: store.kv.raft, namespace: r}}]}}" >app.yaml
+echo 'loadfile("'"$1"'")(4000)
+local crdt, raft = require("store").get("app:deployments"), require("store").get("app:raft")
+assert(raft:set("k", 1)); assert(crdt:delete("k0")); assert(crdt:set("k0", ("y"):rep(99000)))
+assert(crdt:delete("k200"))' >both.lua
+"$0" run --config app.yaml both.lua; "$0" run --config app.yaml "$1" 10
+"$0" backup --config app.yaml saved >&2; "$0" restore saved >&2; "$0" check-data data --save-to new >&2"#
+        );
+        assert_full(&shell(&[], &script), counts, "the CRDT stores need");
+    }
+}
+
+#[test]
 #[ignore = "needs unshare, as root"]
 fn node_with_a_full_disk_starts_again_and_deletes() {
     require(&["unshare"]);

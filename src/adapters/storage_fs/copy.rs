@@ -7,12 +7,17 @@
 //! replaced or removed during the copy, a part of the log may be missing.
 //! [`Storage::open`](crate::storage::Storage::open) rejects such a copy as damaged. [`read_folder`]
 //! then copies the folder again, and reports damage only if two copies are equal.
+//!
+//! A reader must get by with the memory of a starting node. So only one copy exists at a time, and
+//! nothing here keeps its files alive.
 
 use std::collections::BTreeMap;
+use std::hash::Hash as _;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::Xxh3;
 
 use super::{disk_error, is_failure_of_device, is_storage_file, is_unused, sorted_names};
 use crate::adapters::system::{self, File};
@@ -21,7 +26,8 @@ use crate::core::storage::{Disk, DiskError, DiskErrorKind, FileRole, IDENTITY, S
 /// Files of a folder, copied into memory. Changes affect only the copy.
 #[derive(Debug)]
 pub struct FolderCopy {
-    files: BTreeMap<String, Bytes>,
+    /// None stands for an outdated snapshot, which is read from the folder if a salvage needs it.
+    files: BTreeMap<String, Option<Bytes>>,
     end: LogEnd,
 }
 
@@ -59,7 +65,7 @@ pub fn read_folder<T, E>(
     loop {
         attempts += 1;
         let copy = FolderCopy::new(folder).map_err(&convert_error)?;
-        let files = copy.files.clone();
+        let files = copy.fingerprint();
         let log_end = copy.end.clone();
         let error = match read(copy) {
             Ok(result) => return Ok((result, log_end)),
@@ -67,7 +73,7 @@ pub fn read_folder<T, E>(
         };
 
         // A concurrent write can make a copy look damaged, so retry until two copies are equal.
-        let is_same_copy = rejected_files.as_ref() == Some(&files);
+        let is_same_copy = rejected_files == Some(files);
         if is_same_copy || attempts == COPY_ATTEMPTS_MAX {
             return Err(error);
         }
@@ -96,11 +102,16 @@ impl FolderCopy {
     /// Copies a folder once. Returns None if files were added or removed during the copy.
     fn copy_once(folder: &Path) -> Result<Option<Self>, DiskError> {
         let names = data_file_names(folder)?;
+        let newest_snapshot = names.iter().rfind(|name| is_snapshot(name));
         let mut files = BTreeMap::new();
         // A file depends only on files that were written before it. The newest files are therefore
         // copied first: newer segments before older ones, and the identity last.
         for name in names.iter().rev() {
-            files.insert(name.clone(), read_file(&folder.join(name))?);
+            let is_needed = !is_snapshot(name) || Some(name) == newest_snapshot;
+            files.insert(
+                name.clone(),
+                is_needed.then(|| read_file(&folder.join(name))).transpose()?,
+            );
         }
         // The copy may lack a file that was added or removed in the meantime.
         if data_file_names(folder)? != names {
@@ -110,13 +121,23 @@ impl FolderCopy {
         let end = LogEnd::from_files(folder, &files);
         Ok(Some(Self { files, end }))
     }
+
+    /// Returns a hash that tells copies apart. A snapshot is written once, so its name stands for it.
+    fn fingerprint(&self) -> u128 {
+        let mut hasher = Xxh3::new();
+        for (name, bytes) in &self.files {
+            (name, bytes.as_ref().filter(|_| !is_snapshot(name))).hash(&mut hasher);
+        }
+        hasher.digest128()
+    }
 }
 
 impl LogEnd {
-    fn from_files(folder: &Path, files: &BTreeMap<String, Bytes>) -> Self {
+    fn from_files(folder: &Path, files: &BTreeMap<String, Option<Bytes>>) -> Self {
         let newest_segment = files.iter().rfind(|(name, _)| is_segment(name));
-        let tail = newest_segment.map(|(name, bytes)| LogTail::new(folder.join(name), bytes));
-        Self { folder: folder.to_owned(), identity: files.get(IDENTITY).cloned(), tail }
+        let tail = newest_segment
+            .and_then(|(name, bytes)| Some(LogTail::new(folder.join(name), bytes.as_ref()?)));
+        Self { folder: folder.to_owned(), identity: files.get(IDENTITY).cloned().flatten(), tail }
     }
 
     /// Returns true if nothing was written to the log since the copy.
@@ -143,7 +164,8 @@ impl LogTail {
         // Keep the two sectors that end with the first empty one, or the last two of a full file.
         let end = first_empty_sector.map_or(file.len(), |sector| (sector + 1) * SECTOR_BYTES);
         let start = end.saturating_sub(2 * SECTOR_BYTES);
-        Self { path, offset: start as u64, bytes: file.slice(start..end.min(file.len())) }
+        let bytes = Bytes::copy_from_slice(&file[start..end.min(file.len())]);
+        Self { path, offset: start as u64, bytes }
     }
 
     /// Reads the current content of the same sectors.
@@ -168,6 +190,10 @@ fn data_file_names(folder: &Path) -> Result<Vec<String>, DiskError> {
 
 fn is_segment(name: &str) -> bool {
     matches!(FileRole::from_name(name), FileRole::Segment(_))
+}
+
+fn is_snapshot(name: &str) -> bool {
+    matches!(FileRole::from_name(name), FileRole::Snapshot(_))
 }
 
 fn read_file(path: &Path) -> Result<Bytes, DiskError> {
@@ -200,19 +226,22 @@ impl Disk for FolderCopy {
     }
 
     fn read(&self, name: &str) -> Result<Bytes, DiskError> {
-        self.files.get(name).cloned().ok_or_else(|| not_found(name))
+        let copied = self.files.get(name).ok_or_else(|| not_found(name))?;
+        copied.clone().map_or_else(|| read_file(&self.end.folder.join(name)), Ok)
     }
 
     fn write(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let too_large = |_| DiskError::new(DiskErrorKind::Full, name);
         let start = usize::try_from(offset).map_err(too_large)?;
-        let mut file = Vec::from(self.files.remove(name).unwrap_or_default());
+        let old = if self.files.contains_key(name) { self.read(name)? } else { Bytes::new() };
+        self.files.remove(name);
+        let mut file = Vec::from(old);
         let end = start + bytes.len();
         if file.len() < end {
             file.resize(end, 0);
         }
         file[start..end].copy_from_slice(bytes);
-        self.files.insert(name.to_owned(), file.into());
+        self.files.insert(name.to_owned(), Some(file.into()));
         Ok(())
     }
 
@@ -221,8 +250,9 @@ impl Disk for FolderCopy {
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
-        let file = self.files.remove(from).ok_or_else(|| not_found(from))?;
-        self.files.insert(to.to_owned(), file);
+        let file = self.read(from)?;
+        self.files.remove(from);
+        self.files.insert(to.to_owned(), Some(file));
         Ok(())
     }
 

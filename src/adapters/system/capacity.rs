@@ -62,13 +62,15 @@ pub(crate) fn memory_bytes() -> Option<u64> {
 fn limit_of_groups(root: &Path, groups: &str) -> Option<u64> {
     let limits = groups.lines().filter_map(|line| {
         let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
-        let file = match controllers {
-            "" => "memory.max",
-            "memory" => "memory.limit_in_bytes",
+        let files: &[&str] = match controllers {
+            // Above `memory.high`, a process is not killed, but slowed down until it stands still.
+            "" => &["memory.max", "memory.high"],
+            _ if controllers.split(',').any(|it| it == "memory") => &["memory.limit_in_bytes"],
             _ => return None,
         };
-        let read = |group| fs::read_to_string(root.join(controllers).join(group).join(file)).ok();
-        Path::new(path).ancestors().filter_map(|group| read(group)?.trim().parse().ok()).min()
+        let groups = Path::new(path).ancestors().map(|group| root.join(controllers).join(group));
+        let paths = groups.flat_map(|group| files.iter().map(move |file| group.join(file)));
+        paths.filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok()).min()
     });
     limits.min()
 }
@@ -83,6 +85,8 @@ mod tests {
         let files = [
             ("a/b/memory.max", "max\n"),
             ("a/memory.max", "700\n"),
+            ("a/memory.high", "800\n"),
+            ("a/c/memory.high", "600\n"),
             ("memory/memory.limit_in_bytes", "500\n"),
         ];
         for (file, text) in files {
@@ -90,6 +94,7 @@ mod tests {
             fs::write(root.path().join(file), text).unwrap();
         }
         assert_eq!(limit_of_groups(root.path(), "0::/a/b\n"), Some(700));
+        assert_eq!(limit_of_groups(root.path(), "0::/a/c/d\n"), Some(600));
         assert_eq!(limit_of_groups(root.path(), "3:cpu:/a\n4:memory:/docker/1\n"), Some(500));
         assert_eq!(limit_of_groups(root.path(), "0::/\n"), None);
     }

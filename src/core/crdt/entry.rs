@@ -35,6 +35,11 @@ pub(super) const ENTRY_OVERHEAD_BYTES: usize = 75;
 /// To save memory, the map's key index and deadline indexes omit the value of a large entry.
 const LARGE_ENTRY_BYTES: usize = 512;
 
+/// Memory of an entry's block without its key and value, in bytes.
+const HEADER_MEMORY_BYTES: usize = 70;
+/// Memory of an entry's places in the indexes of a map, in bytes. A deadline takes as much again.
+const INDEX_MEMORY_BYTES: usize = 50;
+
 const VALUE_HASH_BYTES: usize = 16;
 
 // Marker byte after the header.
@@ -178,6 +183,24 @@ impl Entry {
             [] => 0,
         };
         ENTRY_OVERHEAD_BYTES + value_bytes
+    }
+
+    /// Estimates the memory that the entry takes in a map, in bytes.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let Fields { key, metadata, marker_and_value, .. } = self.fields();
+        let has_deadline = metadata.deadline.is_some() && !marker_and_value.is_empty();
+        Self::memory_bytes_of(key.len(), marker_and_value.len().saturating_sub(1), has_deadline)
+    }
+
+    /// Estimates the memory of an entry with a key and a value of these sizes, in bytes.
+    ///
+    /// The stamp counts with a fixed size, so that a put of the same size never adds data.
+    pub(crate) const fn memory_bytes_of(key: usize, value: usize, has_deadline: bool) -> u64 {
+        let header = key + HEADER_MEMORY_BYTES;
+        // The indexes by key and by deadline each have their own header of a large entry.
+        let in_index =
+            INDEX_MEMORY_BYTES + if header + value > LARGE_ENTRY_BYTES { header } else { 0 };
+        (header + value + in_index * (1 + has_deadline as usize)) as u64
     }
 
     /// Returns true if both entries share the same buffer, that is, one is a clone of the other.

@@ -80,6 +80,8 @@ pub struct LwwMap {
     clock_skew_max_ms: u64,
     /// Number of times that two different values had the same timestamp, which indicates a bug.
     conflict_count: u64,
+    /// Estimated memory of all entries, in bytes.
+    pub(crate) memory_bytes: u64,
 }
 
 impl LwwMap {
@@ -99,6 +101,7 @@ impl LwwMap {
             expiry_clock: UnixMillis(0),
             clock_skew_max_ms,
             conflict_count: 0,
+            memory_bytes: 0,
         }
     }
 
@@ -175,6 +178,7 @@ impl LwwMap {
     /// Adds an entry to the indexes by write id and by deadline.
     fn add_to_secondary_indexes(&mut self, new: &HashedEntry<'_>) {
         self.by_write_id.insert(new.entry.clone());
+        self.memory_bytes += new.entry.memory_bytes();
 
         // An entry is a permanent value, a value with a deadline, or a tombstone. A tombstone needs
         // no further index.
@@ -199,6 +203,7 @@ impl LwwMap {
     /// Removes an entry from the write id index and the deadline indexes.
     fn remove_from_secondary_indexes(&mut self, old: &HashedEntry<'_>) {
         self.by_write_id.remove(old.entry);
+        self.memory_bytes -= old.entry.memory_bytes();
 
         // The entry is a permanent value, a value with a deadline, or a tombstone. A tombstone is
         // in no further index.

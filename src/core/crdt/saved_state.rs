@@ -205,7 +205,8 @@ impl SavedState {
     }
 
     pub(super) fn encode_snapshot(&self) -> Bytes {
-        let entry_bytes: usize = self.state.map.iter().map(|entry| entry.as_ref().len()).sum();
+        // An expired entry gains a byte, which must not double the buffer.
+        let entry_bytes: usize = self.state.map.iter().map(|entry| entry.as_ref().len() + 1).sum();
         let mut writer = Writer::with_capacity(entry_bytes + TYPICAL_METADATA_BYTES);
         writer.raw(MAGIC);
         writer.byte(FORMAT_VERSION);
@@ -227,7 +228,9 @@ impl SavedState {
             return None;
         }
 
-        let mut writer = Writer::new();
+        // After a join, the record has all entries. A buffer that doubles would take twice their size.
+        let entry_bytes: usize = changes.added.iter().map(|entry| entry.as_ref().len() + 1).sum();
+        let mut writer = Writer::with_capacity(entry_bytes + TYPICAL_METADATA_BYTES);
         writer.byte(FORMAT_VERSION);
         writer.unsigned(self.last_record_number);
         self.encode_metadata(&mut writer);

@@ -46,6 +46,8 @@ mod node;
 mod peer;
 mod pending_fetch;
 mod pusher;
+#[cfg(feature = "node")]
+pub(crate) mod quota;
 mod random;
 mod recent_writes;
 

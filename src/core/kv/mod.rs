@@ -74,6 +74,8 @@ pub use page::{KeyPage, PageQuery};
 pub use reads::{FreeSpace, MachinePage};
 pub use record::Record;
 pub use snapshot::SnapshotParts;
+#[cfg(feature = "cli")]
+pub(crate) use snapshot::damaged::DamagedSnapshot;
 pub use wire::NEWEST_FORMAT;
 #[cfg(feature = "raft")]
 pub(crate) use wire::{DEADLINES_FORMAT, FIRST_FORMAT, SHAPES_FORMAT};

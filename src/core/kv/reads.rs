@@ -39,6 +39,16 @@ pub enum FreeSpace {
 }
 
 impl StateMachine {
+    /// Returns the earliest deadline among the entries with a selected key.
+    #[cfg(all(feature = "node", feature = "store"))]
+    pub(crate) fn next_deadline_of(
+        &self,
+        is_selected: impl Fn(&super::QualifiedKey) -> bool,
+    ) -> Option<UnixMillis> {
+        let key = self.entries.expired(UnixMillis(u64::MAX)).find(|key| is_selected(key))?;
+        self.entries.get(key)?.deadline()
+    }
+
     /// Returns the record of a key, or None if the key is absent or has expired at `now`.
     #[must_use]
     pub fn record(&self, key: KeyRef<'_>, now: UnixMillis) -> Option<Arc<Record>> {

@@ -41,6 +41,8 @@ use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::{DecodeError, Reader, Writer};
 use crate::core::types::limits::{CLIENT_SESSIONS_MAX, REVISION_MAX, limit, reaches};
 
+#[cfg(feature = "cli")]
+pub(super) mod damaged;
 #[cfg(test)]
 mod tests;
 
@@ -177,42 +179,15 @@ impl StateMachine {
     /// # Errors
     /// See [`StateMachine::from_snapshot`].
     pub fn restore(bytes: Bytes, epoch: u64) -> Decoded<Self> {
-        let mut machine = Self::from_snapshot(bytes)?;
-        // The new log may start at any index.
-        machine.switched_at = machine.switched_at.and(Some(0));
-        let history = History::starting_after(machine.revision);
-        Ok(Self { epoch, sessions: Sessions::default(), history, ..machine })
+        Ok(Self::from_snapshot(bytes)?.into_restored(epoch))
     }
 
-    /// Collects what looks like entries in a damaged snapshot. Those near the damage are wrong or missing.
-    ///
-    /// Entries follow each other directly. A lone one is an event of the history, and may be outdated.
-    #[cfg(feature = "cli")]
-    pub(crate) fn from_damaged_snapshot(bytes: &Bytes, now: UnixMillis) -> Self {
-        use crate::core::types::limits::TTL_MS_MAX;
-        let (mut machine, mut offset) = (Self::new(0), 0);
-        machine.skip_to_revision(1);
-        while offset < bytes.len() {
-            let mut reader = Reader::new(bytes.slice(offset..));
-            let mut run = std::iter::from_fn(|| {
-                let key = decode_key(&mut reader).ok()?;
-                Some((decode_record(&mut reader, &key).ok()?, key, reader.remaining()))
-            });
-            offset += 1;
-            let Some(start) = run.next().and_then(|first| Some([first, run.next()?])) else {
-                continue;
-            };
-            for (record, key, remaining) in start.into_iter().chain(run) {
-                offset = bytes.len() - remaining;
-                let deadline =
-                    record.deadline.map(|it| it.clamp(UnixMillis(1), now.after(TTL_MS_MAX)));
-                let written_ms = deadline.map_or(0, |it| it.0.saturating_sub(TTL_MS_MAX));
-                machine.log_time = machine.log_time.max(UnixMillis(written_ms));
-                let record = Record::new(&key, record.value, machine.position(), deadline);
-                machine.entries.insert(&key, Arc::new(record));
-            }
-        }
-        machine
+    /// As [`StateMachine::restore`], without a copy of the data.
+    pub(crate) fn into_restored(self, epoch: u64) -> Self {
+        // The new log may start at any index.
+        let switched_at = self.switched_at.and(Some(0));
+        let history = History::starting_after(self.revision);
+        Self { epoch, switched_at, sessions: Sessions::default(), history, ..self }
     }
 
     /// Lets a state machine that was just restored continue after a greater revision.

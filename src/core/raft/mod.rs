@@ -62,7 +62,7 @@ pub mod log_time;
 mod message;
 mod node;
 mod options;
-mod quota;
+pub(crate) mod quota;
 mod recovery;
 mod request;
 #[cfg(feature = "cli")]

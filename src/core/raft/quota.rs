@@ -6,6 +6,9 @@
 //! 2. A snapshot is due before the log takes the room that the snapshot needs, and when it would
 //!    free most of the folder.
 //! 3. While that snapshot is being saved, writes wait rather than let the log outgrow the disk or the memory.
+//!
+//! The CRDT replicas share the memory. Each side may use what the other leaves, and always a small
+//! part of the reserve, so that neither shuts the other out. `src/core/gossip/quota.rs` admits their puts.
 
 use std::collections::VecDeque;
 
@@ -30,6 +33,8 @@ pub(crate) struct Quota {
     pub configured_bytes: Option<u64>,
     /// Memory that the process may use, in bytes.
     pub memory_bytes: Option<u64>,
+    /// Memory that the CRDT replicas need, in bytes.
+    pub replica_bytes: u64,
     pub disk: Option<DiskSpace>,
     /// Log index and size of each put that the leader has proposed and not applied.
     proposals: VecDeque<(u64, u64)>,
@@ -47,14 +52,34 @@ pub(crate) struct Usage {
     pub has_peers: bool,
 }
 
+impl Usage {
+    /// Returns the memory that four bytes of data need at most, in bytes.
+    ///
+    /// A start holds the snapshot beside the data. A follower that gets a snapshot also has its
+    /// old data. The allocator adds up to a quarter to the data.
+    const fn memory_per_four_bytes(self) -> u64 {
+        if self.has_peers { 14 } else { 9 }
+    }
+
+    /// Divides the memory into the budget for data and the reserve.
+    fn divide(self, memory: u64) -> (u64, u64) {
+        let reserve = MEMORY_RESERVE_BYTES.min(memory / 2 + EVENT_BYTES * self.entry_count);
+        (memory.saturating_sub(reserve), reserve)
+    }
+}
+
 impl Quota {
     /// Returns the quota in bytes, and how to raise it.
     pub fn limit(&self, usage: Usage) -> Option<(u64, &'static str)> {
-        // A start holds the snapshot beside the data. A follower that gets a snapshot also has its
-        // old data. The allocator adds up to a quarter to the data.
         let of_memory = |bytes: u64| {
-            let reserve = MEMORY_RESERVE_BYTES.min(bytes / 2 + EVENT_BYTES * usage.entry_count);
-            bytes.saturating_sub(reserve) / if usage.has_peers { 14 } else { 9 } * 4
+            let (budget, reserve) = usage.divide(bytes);
+            // This part of the reserve is twice that of the replicas, so they are full first.
+            let left = budget.min(budget.saturating_sub(self.replica_bytes) + reserve / 8);
+            let remedy = match left < budget {
+                true => "delete those of CRDT stores, give the node more memory",
+                false => "give the node more memory",
+            };
+            (left / usage.memory_per_four_bytes() * 4, remedy)
         };
         // The disk holds two snapshots with their recent changes, and an eighth is for the log.
         let history = limit!(HISTORY_BYTES_MAX) as u64 / 8 * 9;
@@ -62,13 +87,21 @@ impl Quota {
             |disk: DiskSpace| (disk.room / 16 * 7).saturating_sub(history).max(disk.room / 8);
         let limits = [
             self.configured_bytes.zip(Some("raise cluster.raft.quota")),
-            self.memory_bytes
-                .filter(|_| self.configured_bytes.is_none())
-                .map(of_memory)
-                .zip(Some("give the node more memory")),
+            self.memory_bytes.filter(|_| self.configured_bytes.is_none()).map(of_memory),
             self.disk.map(of_disk).zip(Some(FREE_THE_DISK)),
         ];
         limits.into_iter().flatten().min()
+    }
+
+    /// Returns the memory that the Raft stores leave to the CRDT replicas, in bytes.
+    #[cfg(feature = "node")]
+    pub fn limit_of_replicas(&self, usage: Usage) -> Option<u64> {
+        let (budget, reserve) = usage.divide(self.memory_bytes?);
+        let needed = |data: u64| (data / 4).saturating_mul(usage.memory_per_four_bytes());
+        // A configured size does not yield to the replicas, so they keep room for it.
+        let promised = self.configured_bytes.map_or(0, needed).min(budget / 2);
+        let taken = needed(usage.data).max(promised);
+        Some(budget.saturating_sub(taken) + reserve / 16)
     }
 
     /// Returns true if the data is well above the quota, as after another program has filled the disk.

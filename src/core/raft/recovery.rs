@@ -22,6 +22,7 @@ use super::state::{FIRST_INDEX, FIRST_TERM, SnapshotState};
 use super::{ClusterId, Member, RaftId, StartError};
 use crate::core::kv::{LogEntry, StateMachine};
 use crate::core::storage::{Batch, HardState, Recovered, SnapshotMeta, StoredEntry};
+use crate::core::types::codec::Reader;
 
 /// Data with which a node restarts as the only member of a new cluster.
 ///
@@ -94,8 +95,7 @@ pub fn force_new_cluster(
     let old = replay_whole_log(stored)?;
 
     // Key versions contain the epoch, so a new epoch keeps them distinct from the old cluster's.
-    let data = old.machine.snapshot();
-    let machine = StateMachine::restore(data, new_epoch).map_err(StartError::new)?;
+    let machine = old.machine.into_restored(new_epoch);
 
     // Storage identifies snapshots by index, and may already have one at `old.index`.
     let index = old.index + 1;
@@ -221,7 +221,7 @@ pub fn restore(
 #[must_use]
 pub fn own_member(identity: &Identity, recovered: &Recovered) -> Option<Member> {
     let (_, bytes) = recovered.snapshot.as_ref()?;
-    SnapshotState::decode(bytes.clone()).ok()?.members.remove(&identity.id)
+    SnapshotState::decode_header(&mut Reader::new(bytes.clone())).ok()?.members.remove(&identity.id)
 }
 
 #[cfg(test)]

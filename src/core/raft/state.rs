@@ -100,7 +100,13 @@ impl SnapshotState {
     /// Decodes a snapshot from the bytes of [`SnapshotState::encode`].
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        check_magic_and_version(&mut reader)?;
+        let header = Self::decode_header(&mut reader)?;
+        Ok(Self { machine: read_state_machine(&mut reader)?, ..header })
+    }
+
+    /// Decodes all of a snapshot but its state machine, which stays empty.
+    pub fn decode_header(reader: &mut Reader) -> Result<Self, DecodeError> {
+        check_magic_and_version(reader)?;
 
         // Read the cluster id (a fixed-width number), and the index and term of the last log entry
         // that the snapshot covers. The strings name the expected item in error messages.
@@ -113,12 +119,10 @@ impl SnapshotState {
 
         // The configuration holds only the ids of the voters and learners. Their names and
         // addresses follow in the member list.
-        let configuration = read_configuration(&mut reader)?;
-        let members = read_members(&mut reader)?;
+        let configuration = read_configuration(reader)?;
+        let members = read_members(reader)?;
         let members_changed_at = reader.unsigned("the index of the last membership change")?;
-
-        // The rest is the state machine, which has its own format.
-        let machine = read_state_machine(&mut reader)?;
+        let machine = StateMachine::new(0);
         Ok(Self { cluster, index, term, configuration, members, members_changed_at, machine })
     }
 

@@ -81,6 +81,13 @@ fn write_quota(node: &NodeHandle, writer: &mut MetricWriter<'_>) -> fmt::Result 
         .map(|it| it.load(Ordering::Relaxed));
     let help = "Size of the Raft stores, as the quota counts it";
     writer.gauge("quota_used", help, Some(Unit::Bytes), data)?;
+    let [used, limit] = [&node.metrics().crdt_bytes, &node.metrics().crdt_quota_bytes]
+        .map(|it| it.load(Ordering::Relaxed));
+    writer.gauge("crdt_quota_used", "Memory that the CRDT stores need", Some(Unit::Bytes), used)?;
+    if let Ok(limit) = i64::try_from(limit) {
+        let help = "Memory beyond which puts that add CRDT data fail";
+        writer.gauge("crdt_quota", help, Some(Unit::Bytes), limit)?;
+    }
     let Ok(quota) = i64::try_from(quota) else { return Ok(()) };
     writer.gauge("quota", "Size beyond which writes that add data fail", Some(Unit::Bytes), quota)
 }

@@ -10,15 +10,18 @@
 //!
 //! Only version 2 has the parts in angle brackets. A backup without such entries has version 1.
 
+use std::ops::Bound;
+
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::core::crdt;
-use crate::core::kv::QualifiedKey;
+use crate::core::crdt::Replica;
 use crate::core::kv::wire::{decode_key, decode_value};
+use crate::core::kv::{KeyRef, QualifiedKey};
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::{DecodeError, Reader, Writer};
 use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::{BACKUP_CHUNK_BYTES, reaches};
 use crate::core::types::value::Encoded;
 
 /// First bytes of a backup of only the Raft stores: the signature "PLIMBK", then the format version 1.
@@ -91,19 +94,36 @@ pub(crate) fn read_whole_backup(bytes: &Bytes) -> Result<(Bytes, Vec<ReplicaEntr
     parts.map_or_else(|| invalid("its entries of CRDT stores are damaged"), Ok)
 }
 
-/// Appends a live entry of a CRDT replica to a backup.
-pub(crate) fn encode_replica_entry(writer: &mut Writer, entry: &crdt::Entry) {
-    writer.bytes(entry.key_bytes());
-    writer.bytes(entry.value().expect("a live entry has a value").as_bytes());
-    writer.optional(entry.deadline().map(|deadline| deadline.0));
+/// Encodes the live entries of a readable replica on demand, so that one part is in memory at a time.
+pub(crate) fn replica_parts(replica: Replica, now: UnixMillis) -> impl Iterator<Item = Bytes> {
+    let mut start = Bound::<QualifiedKey>::Unbounded;
+    std::iter::from_fn(move || {
+        let (mut part, mut last) = (Writer::new(), None);
+        let from = start.clone();
+        let from =
+            from.as_ref().map(|it| KeyRef { keyspace: it.keyspace(), key: it.key().as_bytes() });
+        for entry in replica.range(from, now).expect("the replica is readable") {
+            part.bytes(entry.key_bytes());
+            part.bytes(entry.value().expect("a live entry has a value").as_bytes());
+            part.optional(entry.deadline().map(|deadline| deadline.0));
+            last = Some(entry);
+            if reaches!(part.len(), BACKUP_CHUNK_BYTES) {
+                break;
+            }
+        }
+        start = Bound::Excluded(last?.key());
+        Some(part.finish())
+    })
 }
 
 fn decode_replica_entries(bytes: Bytes) -> Result<Vec<ReplicaEntry>, DecodeError> {
     let (mut reader, mut entries) = (Reader::new(bytes), Vec::new());
     while reader.remaining() > 0 {
         let (key, value) = (decode_key(&mut reader)?, decode_value(&mut reader)?);
-        entries.push((key, value, reader.optional("a deadline")?.map(UnixMillis)));
+        // A slice would keep the whole backup in memory.
+        entries.push((key, value.detached(), reader.optional("a deadline")?.map(UnixMillis)));
     }
+    entries.shrink_to_fit();
     Ok(entries)
 }
 

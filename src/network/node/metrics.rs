@@ -148,6 +148,11 @@ pub struct Metrics {
     pub(crate) data_bytes: AtomicU64,
     /// The quota, or `u64::MAX` without one.
     pub(crate) quota_bytes: AtomicU64,
+    /// Memory that the CRDT replicas need. Their driver sets it, and the Raft driver reads it.
+    pub(crate) crdt_bytes: AtomicU64,
+    /// Memory that the Raft driver leaves to the replicas: 0 until it has loaded its data, and
+    /// `u64::MAX` without a limit.
+    pub(crate) crdt_quota_bytes: AtomicU64,
     /// Failed attempts to connect to a member.
     pub connects_failed: Counter,
     /// Number of open watches (subscriptions to key changes), whether remote or in this process.
@@ -187,6 +192,8 @@ impl Default for Metrics {
             server: Arc::default(),
             data_bytes: AtomicU64::new(0),
             quota_bytes: AtomicU64::new(u64::MAX),
+            crdt_bytes: AtomicU64::new(0),
+            crdt_quota_bytes: AtomicU64::new(0),
             connects_failed: Counter::default(),
             watches: Gauge::default(),
             applied: Counter::default(), // Applied commands.

@@ -82,7 +82,7 @@ use crate::core::types::limits::{CLIENT_BACKUPS_MAX, NODE_INBOX_MAX, limit};
 
 pub use backup::{BACKUP_HEAD, read_backup};
 #[cfg(feature = "store")]
-pub(crate) use backup::{BACKUP_HEAD_WITH_REPLICA, encode_replica_entry};
+pub(crate) use backup::{BACKUP_HEAD_WITH_REPLICA, replica_parts};
 #[cfg(feature = "cli")]
 pub(crate) use backup::{ReplicaEntry, read_whole_backup};
 pub use driver_inbox::DetailedStatus;
@@ -264,6 +264,7 @@ impl ClusterNode {
             links: new_links(&options, &identity, &handle),
             members: members_receiver,
             gossip: gossip_sender,
+            metrics: Arc::clone(&handle.metrics),
             driver: handle.inbox.downgrade(),
         };
         let driver = Driver {

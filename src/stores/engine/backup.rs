@@ -1,12 +1,12 @@
 //! Writes a consistent copy of the replicated data to a file or a pipe.
 //!
-//! A separate thread writes the chunks. The connection to the node therefore stays alive even if the reader
+//! A separate thread encodes and writes the chunks. The connection to the node therefore stays alive even if the reader
 //! of a pipe is slow, for example because it first asks for a passphrase.
 
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::Path;
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 
 use bytes::Bytes;
 use tokio::task::spawn_blocking;
@@ -21,6 +21,15 @@ use crate::network::node::{BACKUP_HEAD, BACKUP_HEAD_WITH_REPLICA};
 use crate::stores::config::{EntryKind, RaftRole};
 
 type WriteAll = fn(&mut File, &[u8]) -> io::Result<()>;
+
+/// Pieces of a backup. Those of this process's data are encoded only as the target takes them.
+pub(crate) type Chunks = Box<dyn Iterator<Item = Bytes> + Send>;
+
+/// Input of the thread that writes. If the queue closes before `End`, the backup has failed.
+enum Queued {
+    Data { is_replica: bool, chunks: Chunks },
+    End,
+}
 
 pub(crate) enum Source {
     #[cfg(feature = "cli")]
@@ -70,16 +79,19 @@ impl Plimsoll {
 }
 
 impl Source {
-    /// As `Backup::download_part`.
-    async fn part(&self, is_replica: bool, write: impl FnMut(Bytes) -> bool) -> Result<bool> {
+    /// Queues the durable CRDT stores, or else the Raft stores. Returns false if the node is too old to send them.
+    async fn part(&self, is_replica: bool, queue: &Sender<Queued>) -> Result<bool> {
+        // If the writer fails, it drops the queue. Its result contains the reason.
+        let send = |chunks: Chunks| queue.send(Queued::Data { is_replica, chunks }).is_ok();
         match self {
             #[cfg(feature = "cli")]
             Self::Cluster(client) => {
+                let write = |chunk: Bytes| send(Box::new(std::iter::once(chunk)));
                 Backup::download_part(client, is_replica, super::supervised::PATIENCE, write).await
             }
             Self::Engine(engine) => {
                 let Some(chunks) = engine.backup_part(is_replica).await? else { return Ok(false) };
-                _ = chunks.into_iter().all(write);
+                send(chunks);
                 Ok(true)
             }
         }
@@ -91,10 +103,9 @@ impl Source {
         let (file, target) = on_thread(move || BackupFile::open(&path)).await??;
         let (chunks, queue) = channel();
         let writer = on_thread(move || write_chunks(file, &queue, write_all));
-        // If the writer fails, it drops the queue. Its result below contains the reason.
-        let has_replica = download(self, |chunk| chunks.send(Some(chunk)).is_ok()).await?;
-        // None marks the end. Without it, the writer would report an incomplete backup.
-        let _ = chunks.send(None);
+        let has_replica = self.part(true, &chunks).await?;
+        self.part(false, &chunks).await?;
+        _ = chunks.send(Queued::End);
         Ok(Written { target, bytes: writer.await?, has_replica })
     }
 }
@@ -107,41 +118,31 @@ fn on_thread<T: Send + 'static>(
     async { task.await.map_err(|error| Error::internal(error.to_string())) }
 }
 
-/// Passes all of a backup but its checksum to `write`, for as long as that returns true.
-///
-/// Returns false if the node is too old to send its CRDT stores.
-async fn download(source: &Source, write: impl Fn(Bytes) -> bool) -> Result<bool> {
-    // The head says whether entries of CRDT stores follow, so it waits for the first chunk.
-    let mut has_head = false;
-    let mut write_after = |head: &'static [u8], chunk| {
-        (std::mem::replace(&mut has_head, true) || write(head.into())) && write(chunk)
-    };
-    let mut replica_bytes = 0;
-    let write_replica = |chunk: Bytes| {
-        replica_bytes += chunk.len() as u64;
-        write_after(BACKUP_HEAD_WITH_REPLICA, chunk)
-    };
-    let has_replica = source.part(true, write_replica).await?;
-    source.part(false, |chunk| write_after(BACKUP_HEAD, chunk)).await?;
-    if replica_bytes > 0 {
-        write(replica_bytes.to_be_bytes().to_vec().into());
-    }
-    Ok(has_replica)
-}
-
-/// Writes the chunks and the checksum, and returns the number of bytes.
+/// Writes the head, the chunks and the checksum, and returns the number of bytes.
 fn write_chunks(
     mut file: File,
-    queue: &Receiver<Option<Bytes>>,
+    queue: &Receiver<Queued>,
     write_all: WriteAll,
 ) -> io::Result<usize> {
-    let mut digest = Xxh3::new();
-    let mut bytes = 0;
-    // None marks the end of the backup. If the queue is closed without it, the backup has failed.
-    while let Some(chunk) = queue.recv().map_err(io::Error::other)? {
-        digest.update(&chunk);
+    let (mut digest, mut bytes) = (Xxh3::new(), 0);
+    let mut write = |chunk: &[u8]| {
+        digest.update(chunk);
         bytes += chunk.len();
-        write_all(&mut file, &chunk)?;
+        write_all(&mut file, chunk)
+    };
+    let (mut has_head, mut replica_bytes) = (false, 0);
+    while let Queued::Data { is_replica, chunks } = queue.recv().map_err(io::Error::other)? {
+        for chunk in chunks {
+            // The head says whether entries of CRDT stores follow, so it waits for the first chunk.
+            if !std::mem::replace(&mut has_head, true) {
+                write(if is_replica { BACKUP_HEAD_WITH_REPLICA } else { BACKUP_HEAD })?;
+            }
+            replica_bytes += if is_replica { chunk.len() as u64 } else { 0 };
+            write(&chunk)?;
+        }
+    }
+    if replica_bytes > 0 {
+        write(&u64::to_be_bytes(replica_bytes))?;
     }
     let checksum = digest.digest().to_be_bytes();
     bytes += checksum.len();

@@ -61,6 +61,8 @@ impl<T: Clone + Send + 'static> FolderCache<T> {
         // The task owns the lock, so it fills the cache even if this call is canceled.
         let folder = self.folder.clone();
         let load_task = spawn_blocking(move || {
+            // The quota leaves no room for the old data beside the new.
+            *cache = None;
             let convert_error = |error| read_error(&folder, error);
             let (data, log_end) = read_folder(&folder, convert_error, load)?;
             *cache = Some(Cached { data: data.clone(), log_end });

@@ -40,6 +40,8 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     }
     let mut bytes = Vec::new();
     inherited::stdin()?.read_to_end(&mut bytes)?;
+    // `ulimit` counts the unused half of a buffer that has just doubled.
+    bytes.shrink_to_fit();
     Ok(bytes)
 }
 

@@ -88,6 +88,12 @@ impl Replica {
         Some((newest.last_record_number, newest.encode_snapshot()))
     }
 
+    /// Returns the map with the writes that are not on disk yet.
+    #[cfg(feature = "node")]
+    pub(crate) const fn newest_map(&self) -> &super::LwwMap {
+        &self.state.map
+    }
+
     fn to_saved_state(&self, last_record_number: u64) -> SavedState {
         SavedState {
             state: self.state.clone(),

@@ -83,6 +83,8 @@ fn replay(
     // Every log begins with a snapshot. Without one, the replica has never been saved.
     let Some((meta, snapshot)) = recovered.snapshot else { return Ok(ReplayedLog::default()) };
     let mut saved_state = SavedState::decode(&snapshot, clock_skew_max_ms)?;
+    let snapshot_bytes = snapshot.len() as u64;
+    drop(snapshot);
 
     // The snapshot must belong to this member and to this incarnation (lifetime) of the replica.
     // The log stores the incarnation as its term.
@@ -104,7 +106,6 @@ fn replay(
         saved_state.apply(record.data)?;
     }
 
-    let snapshot_bytes = snapshot.len() as u64;
     Ok(ReplayedLog {
         saved_state: Some(saved_state),
         incarnation: meta.term,

@@ -14,8 +14,9 @@ pub(crate) fn salvage_entries(
     intact: Recovered,
 ) -> Result<BTreeMap<QualifiedKey, Entry>, DecodeError> {
     let mut entries = BTreeMap::new();
-    if let Some((_, snapshot)) = &intact.snapshot {
-        let saved = SavedState::decode(snapshot, Options::default().clock_bound_ms)?;
+    if let Some((_, snapshot)) = intact.snapshot {
+        let saved = SavedState::decode(&snapshot, Options::default().clock_bound_ms)?;
+        drop(snapshot);
         entries.extend(saved.entries().map(|entry| (entry.key(), entry.clone())));
     }
     for record in intact.entries {

@@ -29,20 +29,22 @@ fn value_of(machine: &StateMachine, key: &QualifiedKey) -> Option<Encoded> {
     machine.record(key, UnixMillis(0)).map(|record| record.value.clone())
 }
 
-fn random_write(random: &mut Rng, index: u64) -> Write {
+fn random_write(random: &mut Rng, index: u64, machine: &StateMachine) -> Write {
     let key = key(random.u8(..KEYS));
     let value = Encoded::new(&format!("{index} ").repeat(random.usize(1..120)).into()).unwrap();
-    match random.u8(..5) {
+    let version =
+        machine.stored(&key).filter(|_| random.bool()).map_or(machine.position(), |it| it.version);
+    match random.u8(..6) {
+        5 => Write::Put { key, value, ttl: None, condition: Condition::Version(version) },
         0 => Write::Delete { key, if_version: None },
         1 => Write::Put { key, value, ttl: None, condition: Condition::Absent },
         _ => Write::Put { key, value, ttl: None, condition: Condition::None },
     }
 }
 
-fn write_folder(random: &mut Rng) -> Written {
+fn write_folder(random: &mut Rng, first: StateMachine) -> Written {
     let member = Member { id: RaftId(1), name: "n1".into(), address: String::new() };
-    let mut state =
-        SnapshotState::for_new_cluster(ClusterId(7), 1, 1, &[member], StateMachine::new(8));
+    let mut state = SnapshotState::for_new_cluster(ClusterId(7), 1, 1, &[member], first);
     let (mut storage, _) = Storage::open(MemDisk::new(), OPTIONS).unwrap();
     storage.save_identity(&Identity::new(RaftId(1)).encode()).unwrap();
     storage.save_snapshot(state.meta(), &state.encode()).unwrap();
@@ -50,7 +52,7 @@ fn write_folder(random: &mut Rng) -> Written {
     for round in 0..16 {
         let mut batch = Batch { reset: (round == 0).then_some((1, 1)), ..Batch::default() };
         for index in (state.index + 1..).take(random.usize(1..=BATCH_ENTRIES_MAX)) {
-            let write = random_write(random, index);
+            let write = random_write(random, index, &state.machine);
             let command = Command::new(Action::Write { write: write.clone(), make_room: false });
             let data = LogEntry { stamp: UnixMillis(index), command }.encode();
             let entry = StoredEntry { index, term: 1, data, ..StoredEntry::default() };
@@ -71,11 +73,11 @@ fn write_folder(random: &mut Rng) -> Written {
 }
 
 fn check_salvage(written: &Written, what: &str, disk: MemDisk) -> Report {
-    let (intact, report) = read_intact(&disk).unwrap();
+    let (intact, mut report) = read_intact(&disk).unwrap();
     let opens = Storage::open(disk, OPTIONS).is_ok_and(|(_, it)| it.check_identity().is_ok());
     assert_eq!(report.defects.is_empty(), opens, "{what}: {report:?}");
     let has_snapshot = intact.snapshot.is_some();
-    let salvaged = SalvagedMachine::new(intact, &report, 9, None).unwrap();
+    let salvaged = SalvagedMachine::new(intact, &mut report, 9, None).unwrap();
     let machine = StateMachine::restore(salvaged.machine.snapshot(), 10).unwrap();
 
     let is_lost = |index: &u64| {
@@ -93,6 +95,9 @@ fn check_salvage(written: &Written, what: &str, disk: MemDisk) -> Report {
             assert_eq!(saved, value_of(last_state, &key), "{what}: {key:?}, {report:?}");
         }
     }
+    if report.lost == [1..=1] {
+        assert_eq!(salvaged.undecided, BTreeSet::new(), "{what}: the log is whole");
+    }
     if has_snapshot && !report.is_end_lost {
         assert!(machine.revision() >= last_state.revision(), "{what}: tokens would repeat");
     }
@@ -108,10 +113,27 @@ fn report_and_salvage_are_true_after_damage_anywhere() {
     let mut kinds_of_loss = BTreeSet::new();
     for seed in 0..20 {
         let mut random = Rng::with_seed(seed);
-        let written = write_folder(&mut random);
+        let written = write_folder(&mut random, StateMachine::new(8));
         for (what, disk) in damaged_copies(&written.disk, &mut random) {
             let report = check_salvage(&written, &format!("{what}, seed {seed}"), disk);
             kinds_of_loss.insert((report.lost.is_empty(), report.is_end_lost));
+        }
+    }
+    // The first snapshot of a restored cluster has data, on which the conditions in the log depend.
+    let (mut random, mut old) = (Rng::with_seed(0), StateMachine::new(5));
+    let value = Encoded::new(&"restored".into()).unwrap();
+    let write = Write::Put { key: key(0), value, ttl: None, condition: Condition::None };
+    old.apply(2, UnixMillis(1), &Command::new(Action::Write { write, make_room: false }));
+    let mut restored = old.into_restored(8);
+    restored.skip_to_revision(1 << 50);
+    for _ in 0..5 {
+        let written = write_folder(&mut random, restored.clone());
+        for (what, disk) in damaged_copies(&written.disk, &mut random) {
+            let (intact, mut report) = read_intact(&disk).unwrap();
+            assert!(
+                !SalvagedMachine::new(intact, &mut report, 9, None).unwrap().starts_empty,
+                "{what}"
+            );
         }
     }
     assert!(kinds_of_loss.is_superset(&[(true, false), (true, true), (false, false)].into()));

@@ -3,8 +3,6 @@
 //! The node encodes and sends a copy of its data part by part, so that encoding never blocks the
 //! async runtime for long. The last response has the length and the digest of all parts.
 
-use std::ops::Bound;
-
 use bytes::Bytes;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -14,12 +12,9 @@ use super::{RunningRequest, rate_limited};
 use crate::core::gossip::ReplicaKind;
 use crate::core::kv::FIRST_FORMAT;
 use crate::core::raft::{Failure, FailureReason};
-use crate::core::types::codec::Writer;
 use crate::core::types::error::ErrorKind;
-use crate::core::types::limits::{
-    BACKUP_CHUNK_BYTES, CLIENT_BACKUPS_MAX, crossed, exceeds, limit, reaches,
-};
-use crate::network::node::backup::encode_replica_entry;
+use crate::core::types::limits::{BACKUP_CHUNK_BYTES, CLIENT_BACKUPS_MAX, crossed, exceeds, limit};
+use crate::network::node::backup::replica_parts;
 use crate::network::protocol::{ClientResponse, time_left};
 
 type LastResponse = Result<ClientResponse, Failure>;
@@ -56,18 +51,7 @@ impl RunningRequest {
             Err(error) if error.kind() == ErrorKind::Invalid => return self.send_parts(None).await,
             Err(error) => return Ok(ClientResponse::Error(error)),
         };
-        let entries = replica.range(Bound::Unbounded, crdt.wall());
-        let mut entries = entries.expect("the copy of the replica is readable");
-        self.send_parts(std::iter::from_fn(|| {
-            let mut part = Writer::new();
-            while !reaches!(part.len(), BACKUP_CHUNK_BYTES)
-                && let Some(entry) = entries.next()
-            {
-                encode_replica_entry(&mut part, entry);
-            }
-            (!part.is_empty()).then(|| part.finish())
-        }))
-        .await
+        self.send_parts(replica_parts(replica, crdt.wall())).await
     }
 
     async fn send_parts(&self, parts: impl IntoIterator<Item = Bytes>) -> LastResponse {

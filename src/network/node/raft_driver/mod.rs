@@ -193,8 +193,9 @@ impl Driver {
         // Make the recovered state visible to readers before the node applies anything new.
         member.publish_format();
         member.publish_state();
-        member.publish_members();
+        // The members wake the replica driver, which waits for its quota.
         member.report_quota();
+        member.publish_members();
 
         // Execute the client requests that arrived before this node had a cluster.
         let mut inputs: Vec<Input> = pending_requests.into_iter().map(Input::Request).collect();
@@ -330,6 +331,7 @@ impl RunningMember {
         let has_applied_entries = self.node.applied() != applied_before;
         if has_applied_entries {
             self.driver.monitor.record_progress(&self.driver.options);
+            self.report_quota();
         }
         self.process_output();
 

@@ -12,9 +12,12 @@ use crate::network::node::events::NODE;
 use crate::network::protocol::{MET_ANOTHER_CLUSTER, MemberStatus, NodeStatus, Phase};
 
 impl RunningMember {
-    /// Updates the metrics of the quota, and warns once when the data passes nine tenths of it.
+    /// Shares the memory with the replicas, and warns once when the data passes nine tenths of the quota.
     pub(super) fn report_quota(&mut self) {
         let (usage, metrics) = (self.node.usage(), &self.driver.metrics);
+        self.node.quota.replica_bytes = metrics.crdt_bytes.load(Ordering::Relaxed);
+        let of_replicas = self.node.quota.limit_of_replicas(usage).unwrap_or(u64::MAX);
+        metrics.crdt_quota_bytes.store(of_replicas, Ordering::Relaxed);
         let quota = self.node.quota.limit(usage).map_or(u64::MAX, |(bytes, _)| bytes);
         metrics.data_bytes.store(usage.data, Ordering::Relaxed);
         metrics.quota_bytes.store(quota, Ordering::Relaxed);

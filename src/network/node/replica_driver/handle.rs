@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use super::durability::DurabilityDecisions;
 use super::gossip_queue::GossipSender;
-use super::writes::{Write, WriteAction};
+use super::writes::{Refusal, Write, WriteAction};
 use super::{ClusterMembers, REPLICA_KINDS};
 use crate::core::crdt::{MemberId, Replica, ReplicaRejection, WriteResult};
 use crate::core::gossip::{CopyState, ReplicaKind};
@@ -160,7 +160,10 @@ impl CrdtHandle {
         };
         match received {
             Ok(Ok(written)) => Ok(written),
-            Ok(Err(rejection)) => Err(not_executed(self.explain(kind, rejection))),
+            Ok(Err(Refusal::Full(error))) => Err(not_executed(error)),
+            Ok(Err(Refusal::Replica(rejection))) => {
+                Err(not_executed(self.explain(kind, rejection)))
+            }
             Err(_task_stopped) => Err(maybe_executed(stopped_error(&self.published.borrow()))),
         }
     }

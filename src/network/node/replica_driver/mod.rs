@@ -103,6 +103,7 @@ pub(super) struct Context {
     /// Encoded metadata of this node, such as its namespace settings, which gossip sends to others.
     pub metadata: Bytes,
     pub links: Links,
+    pub metrics: Arc<super::metrics::Metrics>,
     pub members: watch::Receiver<ClusterMembers>,
     /// Channel for reporting to the Raft driver which other nodes are up.
     pub gossip: watch::Sender<Option<GossipView>>,

@@ -12,6 +12,7 @@
 
 mod members;
 mod output;
+mod quota;
 mod status;
 mod stop;
 
@@ -54,6 +55,7 @@ pub(super) struct ReplicaDriver {
     /// Records for each CRDT namespace whether the cluster stores it on disk or only in memory.
     durability: Arc<DurabilityDecisions>,
     logger: EventLogger,
+    warned: quota::Warned,
     /// Time at which gossip started, on the monotonic clock.
     started_ms: u64,
     /// Earliest time of the next status report, on the monotonic clock.
@@ -80,6 +82,7 @@ impl ReplicaDriver {
             writes: PendingWrites::new(simulation_observer),
             durability: Arc::new(DurabilityDecisions::default()),
             logger: EventLogger::new(options.name.clone()),
+            warned: quota::Warned::default(),
             started_ms: context.monotonic_ms(),
             next_status_report_ms: 0,
             last_write_ms: None,
@@ -131,6 +134,7 @@ impl ReplicaDriver {
         }
         self.decide_durability();
         loop {
+            self.report_quota();
             self.process_output();
             if self.continue_shutdown(self.now()) {
                 return self.finish_writes().await;
@@ -180,7 +184,7 @@ impl ReplicaDriver {
     /// Returns true if the CRDT replicas can take another client request from their queue.
     fn accepts_requests(&self) -> bool {
         // While writes are blocked, new writes would only pile up behind them.
-        self.stage == Stage::Serving && !self.writes.has_blocked_writes()
+        self.stage == Stage::Serving && !self.writes.has_blocked_writes() && !self.awaits_quota()
     }
 
     fn handle_queued_requests(&mut self, now: Now) {
@@ -199,7 +203,7 @@ impl ReplicaDriver {
         match request {
             Request::Write(write) => {
                 self.last_write_ms = Some(now.monotonic_ms);
-                self.writes.execute(write, &mut self.gossip_node, now);
+                self.execute_within_quota(write, now);
             }
             Request::Leave(done) => {
                 self.is_leaving = true;

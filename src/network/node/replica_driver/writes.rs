@@ -15,6 +15,7 @@ use crate::core::gossip::{self, ReplicaKind};
 use crate::core::kv::QualifiedKey;
 use crate::core::types::clock::Now;
 use crate::core::types::entry::Ttl;
+use crate::core::types::error::Error;
 use crate::core::types::hlc::ClockRejection;
 use crate::core::types::value::Encoded;
 use crate::network::node::options::NodeObserver;
@@ -42,7 +43,13 @@ impl WriteAction {
     }
 }
 
-pub(super) type ResultSender = oneshot::Sender<Result<WriteResult, ReplicaRejection>>;
+/// Reason why a write was not executed.
+pub(super) enum Refusal {
+    Replica(ReplicaRejection),
+    Full(Error),
+}
+
+pub(super) type ResultSender = oneshot::Sender<Result<WriteResult, Refusal>>;
 
 /// Holds client writes from their arrival until their result is sent.
 #[derive(Default)]
@@ -178,7 +185,7 @@ impl PendingWrites {
     pub fn respond(&mut self) {
         for (result_sender, result) in self.finished.drain(..) {
             // The caller may have gone away.
-            _ = result_sender.send(result);
+            _ = result_sender.send(result.map_err(Refusal::Replica));
         }
     }
 

@@ -1,26 +1,23 @@
 //! Backup and status of an engine's node. They take the same routes as the calls of its stores.
 
-use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
 use super::{Kind, ReplicatedStore, Source};
-use crate::core::crdt::Replica;
 use crate::core::gossip::ReplicaKind::{Durable, Volatile};
 use crate::core::kv::StateMachine;
 use crate::core::raft::BootstrapStatus;
 use crate::core::supervisor::Role;
 use crate::core::types::clock::Clock as _;
-use crate::core::types::codec::Writer;
 use crate::core::types::error::{Error, Result};
 use crate::core::types::keyspace::Keyspace;
 use crate::network::client::Backup;
 use crate::network::cluster::ClusterAccess;
-use crate::network::node::{encode_replica_entry, rejection_error};
+use crate::network::node::replica_parts;
 use crate::network::protocol::{NodeStatus, Phase};
+use crate::stores::engine::backup::Chunks;
 use crate::stores::engine::supervised::PATIENCE;
 use crate::stores::engine::{Plimsoll, boxed};
 use crate::stores::store::{RawWallClock, SavedStore};
@@ -32,7 +29,7 @@ impl Plimsoll {
     /// Returns one part of a backup: the durable CRDT stores, or else the Raft stores.
     ///
     /// Returns None if the node is too old to send it.
-    pub(crate) async fn backup_part(&self, is_replica: bool) -> Result<Option<Vec<Bytes>>> {
+    pub(crate) async fn backup_part(&self, is_replica: bool) -> Result<Option<Chunks>> {
         let node = Arc::clone(&self.shared.resources.node()?.node);
         let kind = if is_replica { Kind::Crdt { durable: true } } else { Kind::Raft };
         // The source of any keyspace has all of them.
@@ -83,41 +80,35 @@ impl Plimsoll {
     }
 }
 
-async fn backup_part(source: Source, is_replica: bool) -> Result<Option<Vec<Bytes>>> {
-    let bytes = match source {
-        Source::Empty if is_replica => Bytes::new(),
-        Source::Empty => StateMachine::new(0).snapshot(),
-        Source::Files(SavedStore::Raft(machine, _)) => machine.for_backup().snapshot(),
-        Source::Files(SavedStore::Crdt(replica, _)) => encode_replica(&replica)?,
+async fn backup_part(source: Source, is_replica: bool) -> Result<Option<Chunks>> {
+    let of_machine = |it: StateMachine| Box::new(it.for_backup().snapshot_parts());
+    let of_replica = |it| Box::new(replica_parts(it, RawWallClock.now()));
+    let chunks: Chunks = match source {
+        Source::Empty if is_replica => Box::new(std::iter::empty()),
+        Source::Empty => of_machine(StateMachine::new(0)),
+        Source::Files(SavedStore::Raft(machine, _)) => of_machine(*machine),
+        Source::Files(SavedStore::Crdt(replica, _)) => of_replica(*replica),
         Source::Node(route) => match route.session().access() {
             ClusterAccess::Node(node) if is_replica => {
                 _ = timeout(PATIENCE, node.crdt().until_readable(Durable)).await;
-                encode_replica(&node.crdt().replica(Durable).await?)?
+                of_replica(node.crdt().replica(Durable).await?)
             }
-            ClusterAccess::Node(node) => node
-                .read(PATIENCE)
-                .await
-                .map_err(|failure| failure.to_error())?
-                .for_backup()
-                .snapshot(),
+            ClusterAccess::Node(node) => {
+                of_machine(node.read(PATIENCE).await.map_err(|failure| failure.to_error())?)
+            }
+            // The part is kept until it is complete, because it starts over if the node goes away.
             ClusterAccess::Client(client) => {
                 let mut chunks = Vec::new();
                 let keep = |chunk| {
                     chunks.push(chunk);
                     true
                 };
-                let is_sent = Backup::download_part(client, is_replica, PATIENCE, keep).await?;
-                return Ok(is_sent.then_some(chunks));
+                if !Backup::download_part(client, is_replica, PATIENCE, keep).await? {
+                    return Ok(None);
+                }
+                Box::new(chunks.into_iter())
             }
         },
     };
-    Ok(Some(Vec::from_iter((!bytes.is_empty()).then_some(bytes))))
-}
-
-fn encode_replica(replica: &Replica) -> Result<Bytes> {
-    let mut writer = Writer::new();
-    for entry in replica.range(Bound::Unbounded, RawWallClock.now()).map_err(rejection_error)? {
-        encode_replica_entry(&mut writer, entry);
-    }
-    Ok(writer.finish())
+    Ok(Some(chunks))
 }

@@ -9,11 +9,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{ReplicatedStore, Source};
-use crate::core::kv::{Action, Command, KeyEvent, StateMachine};
+use crate::core::kv::{QualifiedKey, StateMachine};
 use crate::core::policy::Rights;
 use crate::core::raft::log_time::LeaderClock;
 use crate::core::supervisor::Role;
 use crate::core::types::clock::Clock as _;
+use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Change, Shapes, Version};
 use crate::core::types::error::{ErrorKind, Result};
 use crate::stores::engine::node::OpenNode;
@@ -56,12 +57,12 @@ struct FileChanges {
     preview: Option<Preview>,
 }
 
-/// Copy of the saved state machine, in which entries expire as they would in a node.
+/// When a watched entry in the files expires. A copy of the data would be in the way of the next load.
 struct Preview {
     saved_position: Version,
-    machine: StateMachine,
-    /// Time of the next attempt to run the node, once a watched entry has expired.
-    next_removal: Option<Instant>,
+    deadline: Option<UnixMillis>,
+    /// Earliest time of the next attempt to run the node.
+    next_removal: Instant,
 }
 
 pub(super) async fn start(
@@ -195,31 +196,25 @@ impl FileChanges {
         let is_due = move |it: &StateMachine| it.next_deadline().is_some_and(|at| at <= log_time);
         let saved_position = machine.position();
         self.preview.take_if(|it| it.saved_position != saved_position);
-        let preview = self.preview.get_or_insert_with(|| Preview {
-            saved_position,
-            machine: machine.clone(),
-            next_removal: None,
-        });
         let Request { store, query, .. } = &self.request;
-        let is_watched = |KeyEvent { key, .. }: &KeyEvent| {
+        let is_watched = |key: &QualifiedKey| {
             key.keyspace() == store.keyspace.as_str()
                 && key.key().as_bytes().starts_with(&query.prefix)
         };
-        while preview.next_removal.is_none()
-            && is_due(&preview.machine)
-            && let Some(change) =
-                preview.machine.apply(0, log_time, &Command::new(Action::Advance)).change
-        {
-            preview.next_removal = change.events.iter().any(is_watched).then(Instant::now);
-        }
-        if preview.next_removal.is_none_or(|at| Instant::now() < at)
+        let preview = self.preview.get_or_insert_with(|| Preview {
+            saved_position,
+            deadline: machine.next_deadline_of(is_watched),
+            next_removal: Instant::now(),
+        });
+        if preview.deadline.is_none_or(|at| log_time < at)
+            || Instant::now() < preview.next_removal
             || store.node.folders().are_locked()
         {
             return;
         }
 
         // After an error, such as a full disk, a later attempt or the next writer removes the entry.
-        preview.next_removal = Some(Instant::now() + PATIENCE);
+        preview.next_removal = Instant::now() + PATIENCE;
         let node = Arc::clone(&store.node);
         tokio::spawn(async move {
             let call = node.call(Role::Reader).await.ok()?;

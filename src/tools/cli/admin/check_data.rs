@@ -9,7 +9,6 @@ use super::cluster_of;
 use super::restore::{create_cluster, raft_folder, replica_folder};
 use crate::adapters::storage_fs::{has_snapshot, is_locked, is_unused, read_folder};
 use crate::core::gossip::folder::salvage::salvage_entries;
-use crate::core::kv::StateMachine;
 use crate::core::raft::salvage::SalvagedMachine;
 use crate::core::storage::salvage::{Report, read_intact};
 use crate::core::storage::{Recovered, StorageError};
@@ -46,24 +45,22 @@ pub fn check_data(args: &CheckDataArgs) -> Result<Exit> {
     }
 
     // A starting node writes to the Raft folder first, so that is read last.
-    let ((replica, crdt_report), (intact, mut raft_report)) = (read(&crdt_dir)?, read(&raft_dir)?);
+    let (replica, mut crdt_report) = read(&crdt_dir)?;
+    crdt_report.damaged_snapshot = None;
+    let entries = salvage_entries(replica).map_err(|error| unknown_format(&crdt_dir, error))?;
+    let (intact, mut raft_report) = read(&raft_dir)?;
     if is_unused(&raft_dir) {
         raft_report.defects.push(StorageError::Missing { file: "every file".to_owned() });
         raft_report.is_end_lost = true;
     }
-    let unverified = raft_report.damaged_snapshot.take().map(|(index, bytes)| {
-        (index, StateMachine::from_damaged_snapshot(&bytes, RawWallClock.now()))
-    });
-    let unverified_keys = unverified.as_ref().map_or(0, |(_, machine)| machine.len());
-    let unverified = unverified.filter(|_| args.unverified && unverified_keys > 0);
+    let (lacks_snapshot, epoch) = (intact.snapshot.is_none(), RandomNumbers::from_system().epoch);
+    let unverified_at = args.unverified.then(|| RawWallClock.now());
+    let raft = SalvagedMachine::new(intact, &mut raft_report, epoch, unverified_at)
+        .map_err(|error| unknown_format(&raft_dir, error))?;
     let is_revision_lost =
-        intact.snapshot.is_none() || unverified.is_some() || raft_report.is_end_lost;
-    let raft =
-        SalvagedMachine::new(intact, &raft_report, RandomNumbers::from_system().epoch, unverified)
-            .map_err(|error| unknown_format(&raft_dir, error))?;
-    let entries = salvage_entries(replica).map_err(|error| unknown_format(&crdt_dir, error))?;
+        lacks_snapshot || args.unverified && raft.unverified_keys > 0 || raft_report.is_end_lost;
     print_report(&raft_dir, "Raft stores", &raft_report, raft.machine.len());
-    print_raft_losses(&raft, &raft_report, unverified_keys);
+    print_raft_losses(&raft, &raft_report);
     print_report(&crdt_dir, "durable CRDT stores", &crdt_report, entries.len());
 
     let is_intact = raft_report.defects.is_empty() && crdt_report.defects.is_empty();
@@ -88,7 +85,10 @@ pub fn check_data(args: &CheckDataArgs) -> Result<Exit> {
     let hidden = if raft_report.is_end_lost { HIDDEN_REVISIONS } else { 0 };
     let floor = (raft.machine.revision() + hidden).min(RESTORED_TOKEN_MAX);
     let tokens = TokenArgs { tokens_above: args.tokens.tokens_above.map(|it| it.max(floor)) };
-    create_cluster(target, member, (raft.machine.snapshot(), entries.collect()), &tokens)?;
+    let snapshot = raft.machine.snapshot();
+    // The restore needs this memory for its own state machine.
+    drop(raft.machine);
+    create_cluster(target, member, (snapshot, entries.collect()), &tokens)?;
     if is_revision_lost && args.tokens.tokens_above.is_none() {
         warning(
             "the last fencing token is unknown; if an earlier restore has set tokens ahead of the \
@@ -168,14 +168,21 @@ fn print_report(folder: &Path, stores: &str, report: &Report, keys: usize) {
     }
 }
 
-fn print_raft_losses(raft: &SalvagedMachine, report: &Report, unverified_keys: usize) {
+fn print_raft_losses(raft: &SalvagedMachine, report: &Report) {
+    if raft.starts_empty {
+        say!(
+            "  nothing shows a restore, so the log is replayed with its conditions on empty stores"
+        );
+    }
+    let unverified_keys = raft.unverified_keys;
     if unverified_keys > 0 {
         say!(
             "  the damaged snapshot still shows {unverified_keys} keys, which --unverified saves too; \
              those at the unknown place of the damage are wrong or missing"
         );
     }
-    if raft.complete_until.0 > 0 && (report.is_end_lost || !report.lost.is_empty()) {
+    let has_loss = report.is_end_lost || report.lost.len() > usize::from(raft.starts_empty);
+    if raft.complete_until.0 > 0 && has_loss {
         let seconds = raft.complete_until.0.saturating_add_signed(raft.machine.lag_ms()) / 1_000;
         say!("  all writes before the Unix time {seconds} are intact");
     }

@@ -66,6 +66,9 @@ pub async fn repair_clock(args: RepairClockArgs) -> Result<Exit> {
 
     let mut is_repaired = future.is_some();
     if let SavedMachine::Whole(machine) = read_machine(disk.beside())? {
+        let log_time = machine.log_time();
+        // The repair needs this memory for its own state machine.
+        drop(machine);
         let RandomNumbers { cluster: cluster_id, epoch, .. } = RandomNumbers::from_system();
         let mut new = NewCluster::from_member(disk, cluster_id, epoch)?;
         if let Some(future) = future {
@@ -75,13 +78,10 @@ pub async fn repair_clock(args: RepairClockArgs) -> Result<Exit> {
             rebuild_replica(open_disk(&replicas)?, &new.recovery.identity, entries, now)?;
             say!("CRDT stores: all entries have new versions");
         }
-        if is_ahead(machine.log_time()) {
+        if is_ahead(log_time) {
             new.recovery.change_machine(|machine| machine.set_time_back(now));
             new.save()?;
-            say!(
-                "Raft stores: the time is set back by {} s",
-                (machine.log_time().0 - now.0) / 1_000
-            );
+            say!("Raft stores: the time is set back by {} s", (log_time.0 - now.0) / 1_000);
             is_repaired = true;
         }
     } else {
