@@ -129,6 +129,17 @@ fn on_terminal(folder: &TempDir, arguments: &[&str]) -> String {
 }
 
 #[test]
+fn move_to_a_store_with_locks_mentions_fencing_tokens() {
+    let folder = TempDir::new().unwrap();
+    for (target, has_locks) in [("app:deployments", true), ("app:records", false)] {
+        for command in [["copy", "app:cache", target], ["import", target, "/dev/null"]] {
+            assert_eq!(on_terminal(&folder, &command).contains("fencing tokens"), has_locks);
+            assert!(on_terminal(&folder, &[command[0], "--help"]).contains("--tokens-above"));
+        }
+    }
+}
+
+#[test]
 fn stored_text_does_not_control_a_terminal() {
     let folder = TempDir::new().unwrap();
     let (key, value) = ("a\x1b[31m\nb", "\x1b]0;title\x07\u{9b}1m\nline\ttwo");

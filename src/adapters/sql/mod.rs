@@ -32,6 +32,7 @@
 //! that write the table must keep them too. There are no watches.
 
 pub mod identifier;
+pub(crate) mod lanes;
 #[cfg(feature = "postgres")]
 pub mod postgres;
 pub mod range;

@@ -10,6 +10,7 @@
 
 use super::Identifier;
 use crate::core::types::error::{Error, Result};
+use crate::core::types::limits::KEY_BYTES_MAX;
 use crate::core::types::value::Value;
 
 /// Configured names of a store's table and its columns.
@@ -160,12 +161,14 @@ impl TableNames {
             // With this collation, listings can use the primary key's index in a database of any locale.
             Dialect::Postgres => " COLLATE \"C\"",
         };
+        // A table with versions can replace a Raft store, so it holds every valid key.
+        let key_chars_max = if versions.is_some() { KEY_BYTES_MAX } else { 255 };
         let index = format!("\"idx_{}_{}\"", table.parts().1, expire.as_str());
         let version = versions.map(|it| format!(",\n    {} BIGINT", it.column)).unwrap_or_default();
         let counter = versions.map(|it| format!("\n{}", it.ddl(dialect))).unwrap_or_default();
         format!(
             "CREATE TABLE IF NOT EXISTS {table} (\n    \
-                 {key} VARCHAR(255){bytewise} PRIMARY KEY,\n    \
+                 {key} VARCHAR({key_chars_max}){bytewise} PRIMARY KEY,\n    \
                  {payload} BYTEA NOT NULL,\n    \
                  {expire} BIGINT{version}\n\
              );\n\

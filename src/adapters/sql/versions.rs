@@ -8,6 +8,8 @@
 //! 3. [`Transaction::decide`] checks the conditions, with the code of the state machine.
 //! 4. It writes the rows and the counter, and commits.
 //!
+//! PostgreSQL must not wait for its client in step 3. It compares in SQL, and `decide` checks it afterwards.
+//!
 //! Invariants:
 //! 1. Each transaction that changes an entry takes the next revision. The counter outlives the rows,
 //!    so a version never returns.
@@ -120,10 +122,13 @@ pub(super) fn empty_counter() -> Error {
     .with_detail("field", FIELD_VERSION)
 }
 
+/// Message for a row that the database has skipped without an error.
+pub(super) const SUPPRESSED: &str = "the table refuses a row: a trigger or a policy suppresses it";
+
 /// Operations on distinct keys that take effect together.
 #[derive(Debug)]
 pub(crate) struct Transaction {
-    operations: Vec<Operation>,
+    pub(super) operations: Vec<Operation>,
     shapes: Shapes,
     /// True if errors name the position of their operation.
     reports_index: bool,
@@ -262,6 +267,6 @@ impl Decision {
         if changed == self.row_count() + 1 {
             return Ok(());
         }
-        Err(Error::invalid("the table refuses a row: a trigger or a policy suppresses it"))
+        Err(Error::invalid(SUPPRESSED))
     }
 }

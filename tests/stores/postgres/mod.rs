@@ -30,6 +30,7 @@ mod habits;
 mod listing;
 mod pooler;
 mod sockets;
+mod standby;
 mod table;
 mod tls;
 mod transactions;

@@ -10,8 +10,8 @@ use plimsoll::error::{ErrorKind, Outcome};
 use plimsoll::sql::{PoolOptions, PostgresDatabase, PostgresOptions};
 use plimsoll::store::{LockOptions, StoreHandle};
 
-use super::Fixture;
 use super::versions::open_with;
+use super::{Fixture, all_keys, ttl_ms};
 use crate::support::ports::free_port;
 use crate::support::postgres::{DATABASE, PASSWORD};
 use crate::support::program::require;
@@ -92,28 +92,22 @@ async fn write_that_a_pooler_loses_after_the_commit_is_not_retried() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs PostgreSQL"]
-async fn transaction_has_an_unknown_outcome_only_if_its_commit_is_lost() {
-    const COMMIT: usize = 4;
+async fn transaction_has_an_unknown_outcome_if_its_answer_is_lost() {
     let fixture = Fixture::empty();
     let (port, countdown) = relay(fixture.server.port());
     let database = PostgresDatabase::open(PostgresOptions { port, ..fixture.postgres_options() });
     let store = open_with(database, fixture.options()).await.unwrap();
     let revision =
         || fixture.value("SELECT version FROM kv_store").unwrap().parse::<u64>().unwrap();
-    for lost in 1..=COMMIT {
-        // This write prepares the statements, which takes further round trips.
-        store.set("k", 1, None).await.unwrap();
-        let before = revision();
-        countdown.store(lost, Ordering::SeqCst);
-        let outcome = store.set("k", 2, None).await.err().and_then(|error| error.outcome());
-        assert_eq!(outcome == Some(Outcome::Unknown), lost == COMMIT, "{lost}");
-        assert_eq!(revision() - before, u64::from(outcome != Some(Outcome::None)), "{lost}");
-    }
+    store.set("k", 1, None).await.unwrap();
+    countdown.store(1, Ordering::SeqCst);
+    assert_eq!(store.set("k", 2, None).await.unwrap_err().outcome(), Some(Outcome::Unknown));
+    assert_eq!(revision(), 2);
 
     // A lock finds its own entry by a read, and writes it again.
     let before = revision();
     store.delete("k", None).await.unwrap();
-    countdown.store(COMMIT, Ordering::SeqCst);
+    countdown.store(1, Ordering::SeqCst);
     let lock = store.lock("k", LockOptions::default()).await.unwrap();
     assert_eq!(lock.token(), before + 3);
     lock.release().await.unwrap();
@@ -208,4 +202,30 @@ async fn write_that_waits_in_pgbouncer_has_no_effect() {
     assert!(error.retryable(), "{error}");
     assert!(error.message().contains("query_wait_timeout"), "{error}");
     assert_eq!(first.get("k").await, Ok(Some(1.into())));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL and pgbouncer"]
+async fn stores_work_behind_pgbouncer_in_transaction_mode() {
+    let fixture = Fixture::empty();
+    // Each transaction finds a server process that has forgotten all statements and settings.
+    let settings = "pool_mode = transaction\nserver_reset_query_always = 1";
+    let pooler = PgBouncer::start(&fixture, settings);
+    let options = PostgresOptions { port: pooler.port, ..fixture.postgres_options() };
+    let mut table = fixture.options();
+    table.cleanup_interval = Some(std::time::Duration::from_millis(50));
+    let versioned = open_with(PostgresDatabase::open(options), table).await.unwrap();
+    let work = async |store: StoreHandle, key: &str| {
+        for round in 0..10 {
+            assert_eq!(store.delete(key, None).await, Ok(round > 0));
+            assert_eq!(store.has(key).await, Ok(false));
+            store.set(key, round, ttl_ms(10)).await.unwrap();
+            assert_eq!(store.get(key).await, Ok(Some(round.into())));
+            assert_eq!(all_keys(&store, plimsoll::ListQuery::new().prefix(key)).await, [key]);
+        }
+    };
+    let plain = pooler.store().await;
+    tokio::join!(work(versioned.clone(), "a"), work(plain, "b"));
+    fixture.clock.advance_ms(10);
+    wait_until("the cleanup has run", || fixture.value("SELECT key FROM kv_store").is_none());
 }

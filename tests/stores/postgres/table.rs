@@ -320,7 +320,7 @@ async fn changed_table_is_read_again_or_reported() {
     let store = fixture.store().await;
     store.set("k", 1, None).await.unwrap();
 
-    // Payloads of another type: the store goes on, on connections that have prepared for the old.
+    // Payloads of another type: the store goes on.
     fixture.run(
         "ALTER TABLE kv_store ALTER value TYPE JSONB USING convert_from(value, 'UTF8')::jsonb",
     );

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use plimsoll::clock::UnixMillis;
-use plimsoll::limits::TTL_MS_MAX;
+use plimsoll::limits::{KEY_BYTES_MAX, TTL_MS_MAX};
 use plimsoll::store::{LockOptions, SqlOptions, SqlStore, StoreHandle};
 use plimsoll::{
     Condition, Entry, ErrorKind, Key, ListQuery, Operation, Outcome, PutOptions, Ttl, Version,
@@ -16,6 +16,7 @@ use super::{Fixture, NOW_MS, all_keys, name, ttl_ms};
 
 database_tests!(
     deadline_is_stored_exactly,
+    new_table_holds_the_longest_key,
     existing_table_gets_versions_by_the_sql_in_the_errors,
     unsuitable_names_and_columns_are_rejected,
     versions_grow_when_rows_are_removed_or_ahead_of_the_counter,
@@ -75,6 +76,15 @@ async fn deadline_is_stored_exactly() {
             assert_eq!(store.entry("k").await, Ok(Some(entry)));
         }
     }
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn new_table_holds_the_longest_key() {
+    let fixture = Fixture::empty();
+    let store = open(&fixture).await;
+    let keys = ["k".repeat(KEY_BYTES_MAX), "😀".repeat(KEY_BYTES_MAX / 4)];
+    store.transact(&[put(&keys[0]), put(&keys[1])]).await.unwrap();
+    assert_eq!(all_keys(&store, ListQuery::new()).await, keys);
 }
 
 #[tokio::main(flavor = "current_thread")]

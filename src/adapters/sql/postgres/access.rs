@@ -8,7 +8,7 @@
 //! caller whether a retry makes sense.
 //!
 //! After the timeout, the statement is canceled. The server's response to the statement decides the
-//! result: the statement was either canceled, or completed just before.
+//! result: the statement was either canceled, or completed just before, or has left its `standby` behind.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use tokio_postgres::CancelToken;
 use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 
-use super::connection::{Answer, Connection};
+use super::connection::{Answer, Connection, Typed};
 use super::failure::Failure;
 use super::pool::{Lease, Pool};
 use super::scan::Scan;
@@ -42,7 +42,7 @@ enum Work {
 }
 
 /// Value of a statement parameter.
-pub(super) type Parameter = Box<dyn ToSql + Sync + Send>;
+pub(super) type Parameter = Box<dyn Typed>;
 
 /// Encodes the clock as a parameter: its current time, or NULL to make the server use its own clock.
 impl ToSql for SqlClock {
@@ -90,10 +90,7 @@ impl Query {
     async fn run(&self, connection: &mut Connection) -> Result<Answer, Failure> {
         match &self.work {
             Work::Statement(text, parameters) => {
-                let parameters: Vec<_> = parameters
-                    .iter()
-                    .map(|parameter| &**parameter as &(dyn ToSql + Sync))
-                    .collect();
+                let parameters: Vec<_> = parameters.iter().map(|parameter| &**parameter).collect();
                 connection.query(text, &parameters).await
             }
             Work::Script(text) => connection.run_script(text).await,
@@ -107,7 +104,7 @@ impl Query {
 pub(super) async fn run_query(pool: &Arc<Pool>, query: &Query) -> Result<Answer> {
     let to_error = |failure: Failure| failure.into_error(pool.options(), query.is_write);
     let _turn = match &query.work {
-        Work::Transaction(it) => Some(it.wait_for_turn(pool.options().statement_timeout).await?),
+        Work::Transaction(it) => Some(it.turns.wait(pool.options().statement_timeout).await?),
         _ => None,
     };
     let mut is_first_attempt = true;
@@ -141,8 +138,7 @@ async fn run_once(pool: &Pool, mut lease: Lease, query: &Query) -> Result<Answer
         match timeout(pool.options().statement_timeout, &mut statement).await {
             Ok(Ok(answer)) => (Ok(answer), true),
             Ok(Err(failure)) => {
-                let has_open_transaction =
-                    matches!(query.work, Work::Scan(_) | Work::Transaction(_));
+                let has_open_transaction = matches!(query.work, Work::Scan(_));
                 let is_reusable = !has_open_transaction && failure.is_connection_usable();
                 (Err(failure), is_reusable)
             }

@@ -1,28 +1,31 @@
-//! Connection to a PostgreSQL server, with its prepared statements.
+//! Connection to a PostgreSQL server.
 //!
 //! A background task sends and receives the data of each connection. A connection runs one statement at a
 //! time. If a statement does not end with a valid response, the pool closes the connection.
+//!
+//! A connection keeps no state on the server between transactions: no named statements, and no settings.
+//! A pooler may give each transaction to another server process, where the same name means another
+//! client's statement. Results have only built-in types, because the client library looks up other
+//! types with a named statement.
 
-use std::collections::HashMap;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
 use tokio::task::JoinHandle;
 use tokio_postgres::config::SslMode as WireSslMode;
-use tokio_postgres::types::{FromSql, ToSql};
-use tokio_postgres::{CancelToken, Client, Config, Row, Statement};
+use tokio_postgres::types::{FromSql, ToSql, Type};
+use tokio_postgres::{CancelToken, Client, Config, Row, SimpleQueryMessage, SimpleQueryRow};
 
 use super::failure::{Failure, may_be_tls_mismatch};
 use super::options::{Address, PostgresOptions, SslMode};
 use super::report::Stage;
+use super::standby::StandbyWarning;
 use super::tls::Tls;
-use crate::adapters::sql::from_bigint;
 use crate::adapters::sql::versions::Decision;
+use crate::adapters::sql::{SqlClock, from_bigint};
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::error::Error;
-use crate::core::types::limits::POSTGRES_STATEMENTS_MAX;
 
 /// Opens connections and cancels statements.
 #[derive(Clone)]
@@ -97,10 +100,11 @@ impl Connector {
 
     async fn connect_with(&self, config: &Config) -> Result<Connection, tokio_postgres::Error> {
         let (client, driver) = config.connect(self.tls.clone()).await?;
+        let standby_warning = StandbyWarning::default();
         Ok(Connection {
             client,
-            driver: Some(tokio::spawn(driver)),
-            statements: HashMap::new(),
+            driver: Some(tokio::spawn(standby_warning.clone().drive(driver))),
+            standby_warning,
             opened: Instant::now(),
         })
     }
@@ -112,12 +116,32 @@ impl Connector {
     }
 }
 
+/// Value of a parameter. It knows its type, which saves the round trip that would ask the server.
+pub(super) trait Typed: ToSql + Sync + Send {
+    fn sql_type(&self) -> Type;
+}
+
+macro_rules! typed {
+    ($($rust:ty => $sql:ident),+) => {$(
+        impl Typed for $rust {
+            fn sql_type(&self) -> Type {
+                Type::$sql
+            }
+        }
+    )+};
+}
+
+typed!(String => TEXT, Vec<String> => TEXT_ARRAY, Vec<u8> => BYTEA, u32 => OID);
+typed!(i64 => INT8, Option<i64> => INT8, SqlClock => INT8);
+
 /// Result of a statement.
 #[derive(Debug, Default)]
 pub(super) struct Answer {
     pub(super) rows: Vec<Row>,
     /// Number of rows that were read or written.
     pub(super) affected: u64,
+    /// Row that a script has returned.
+    pub(super) reply: Option<SimpleQueryRow>,
     /// Result of a transaction on a table with versions.
     pub(super) decision: Option<Decision>,
 }
@@ -140,21 +164,21 @@ pub(super) struct Connection {
     client: Client,
     /// Task that sends and receives the data, or None after its result has been read.
     driver: Option<JoinHandle<Result<(), tokio_postgres::Error>>>,
-    /// Prepared statements by their SQL text.
-    statements: HashMap<Arc<str>, Statement>,
+    standby_warning: StandbyWarning,
     opened: Instant,
 }
 
 impl Connection {
-    /// Runs a statement and returns all its rows. Prepares the statement at its first use.
+    /// Runs a statement and returns all its rows.
     pub(super) async fn query(
         &mut self,
-        text: &Arc<str>,
-        parameters: &[&(dyn ToSql + Sync)],
+        text: &str,
+        parameters: &[&dyn Typed],
     ) -> Result<Answer, Failure> {
+        let parameters: Vec<_> =
+            parameters.iter().map(|it| (*it as &(dyn ToSql + Sync), it.sql_type())).collect();
         // The stage at which a statement fails shows whether a write may have been applied.
-        let statement = self.prepared(text).await?;
-        let started = self.client.query_raw(&statement, parameters.iter().copied()).await;
+        let started = self.client.query_typed_raw(text, parameters).await;
         let mut rows = match started {
             Ok(rows) => pin!(rows),
             Err(error) => return Err(self.classify_error(&error, Stage::Sent).await),
@@ -171,15 +195,34 @@ impl Connection {
             }
         }
         answer.affected = rows.rows_affected().unwrap_or(0);
-        Ok(answer)
+        self.confirmed(answer)
     }
 
-    /// Runs several statements without parameters as one transaction.
+    /// Sends several statements without parameters as one message, which is one transaction.
+    ///
+    /// Only the last statement may return columns. The server commits between its row and its completion,
+    /// so a script whose outcome matters must return a row.
     pub(super) async fn run_script(&mut self, text: &str) -> Result<Answer, Failure> {
-        match self.client.batch_execute(text).await {
-            Ok(()) => Ok(Answer::default()),
-            Err(error) => Err(self.classify_error(&error, Stage::Complete).await),
+        let mut messages = match self.client.simple_query_raw(text).await {
+            Ok(messages) => pin!(messages),
+            Err(error) => return Err(self.classify_error(&error, Stage::Unsent).await),
+        };
+        let (mut answer, mut stage) = (Answer::default(), Stage::Sent);
+        while let Some(message) = messages.next().await {
+            match message {
+                Ok(SimpleQueryMessage::Row(row)) if !row.is_empty() => {
+                    (answer.reply, stage) = (Some(row), Stage::Complete);
+                }
+                Ok(SimpleQueryMessage::CommandComplete(affected)) => {
+                    answer.affected = affected;
+                    stage =
+                        if answer.reply.is_some() { Stage::Committed } else { Stage::Responding };
+                }
+                Ok(_) => {}
+                Err(error) => return Err(self.classify_error(&error, stage).await),
+            }
         }
+        self.confirmed(answer)
     }
 
     /// Cancels the running statement and closes the connection. Waits for a short time until both are done.
@@ -214,25 +257,16 @@ impl Connection {
         self.opened.elapsed()
     }
 
-    async fn prepared(&mut self, text: &Arc<str>) -> Result<Statement, Failure> {
-        if let Some(statement) = self.statements.get(text) {
-            return Ok(statement.clone());
-        }
-        // The cache is rarely full, so clear it instead of tracking which statements are in use.
-        if self.statements.len() >= POSTGRES_STATEMENTS_MAX {
-            self.statements.clear();
-        }
-        match self.client.prepare(text).await {
-            Ok(statement) => {
-                self.statements.insert(Arc::clone(text), statement.clone());
-                Ok(statement)
-            }
-            Err(error) => Err(self.classify_error(&error, Stage::Unsent).await),
-        }
+    /// Returns the answer of a statement that the server has reported as a success.
+    fn confirmed(&self, answer: Answer) -> Result<Answer, Failure> {
+        if self.standby_warning.take() { Err(Failure::unconfirmed()) } else { Ok(answer) }
     }
 
     /// Returns the cause of a client library error, together with the progress of the statement.
     async fn classify_error(&mut self, error: &tokio_postgres::Error, stage: Stage) -> Failure {
+        if self.standby_warning.take() {
+            return Failure::unconfirmed();
+        }
         // "Connection closed" gives no reason. The task that drove the connection returns the reason.
         if error.is_closed()
             && let Some(driver) = self.driver.take()

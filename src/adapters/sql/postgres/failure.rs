@@ -6,7 +6,7 @@
 //!
 //! A single statement is its own transaction. PostgreSQL reports it as complete before the commit,
 //! and reports that it is ready for the next statement after the commit. A write succeeds when PostgreSQL
-//! is ready. A failed write had no effect if it was not sent, or if an error report proves it (see
+//! is ready, unless it has warned about its `standby`. A failed write had no effect if it was not sent, or if an error report proves it (see
 //! `report`). Otherwise its outcome is unknown, and this store does not send it again.
 
 use std::error::Error as _;
@@ -41,6 +41,8 @@ enum Cause {
     Canceled,
     /// The statement reached its timeout, and the server did not confirm the cancellation.
     NoResponse,
+    /// The server has committed, but its wait for a synchronous standby was canceled.
+    Unconfirmed,
 }
 
 impl From<Error> for Failure {
@@ -75,9 +77,9 @@ impl Failure {
         Self { cause: Cause::NoResponse, stage: Stage::Sent }
     }
 
-    /// Records that the commit of the statement's transaction was never sent.
-    pub(super) fn before_commit(self) -> Self {
-        if self.proves_no_effect() { self } else { Self { stage: Stage::Unsent, ..self } }
+    /// Creates a failure for a commit that a failover may lose.
+    pub(super) fn unconfirmed() -> Self {
+        Self { cause: Cause::Unconfirmed, stage: Stage::Committed }
     }
 
     /// Turns the server's report of a canceled statement into a timeout, after this client canceled it.
@@ -94,21 +96,21 @@ impl Failure {
 
     /// Returns true if the connection can still be used.
     pub(super) fn is_connection_usable(&self) -> bool {
-        use ErrorCategory::{Bug, Corrupt, ReadOnly, StaleStatement};
+        use ErrorCategory::{Bug, Corrupt, ReadOnly};
         match &self.cause {
             Cause::Engine(_) => true,
             Cause::Server(report) => {
-                // A new connection may reach a writable or healthy server, and prepares its statements again.
+                // A new connection may reach a writable or healthy server.
                 let category = ErrorCategory::from_code(&report.code);
-                let needs_new_connection =
-                    matches!(category, Bug | Corrupt | ReadOnly | StaleStatement);
+                let needs_new_connection = matches!(category, Bug | Corrupt | ReadOnly);
                 !report.ends_connection && !needs_new_connection
             }
             Cause::Lost(_)
             | Cause::Protocol(_)
             | Cause::Tls(_)
             | Cause::Canceled
-            | Cause::NoResponse => false,
+            | Cause::NoResponse
+            | Cause::Unconfirmed => false,
         }
     }
 
@@ -120,17 +122,14 @@ impl Failure {
             Cause::Server(report) if report.ends_connection => {
                 matches!(self.stage, Stage::Unsent | Stage::Sent)
             }
-            // The connection's prepared statement no longer matches the table.
-            Cause::Server(report) => {
-                let category = ErrorCategory::from_code(&report.code);
-                category == ErrorCategory::StaleStatement && self.stage == Stage::Sent
-            }
             Cause::Lost(_) => true,
             Cause::Engine(_)
+            | Cause::Server(_)
             | Cause::Protocol(_)
             | Cause::Tls(_)
             | Cause::Canceled
-            | Cause::NoResponse => false,
+            | Cause::NoResponse
+            | Cause::Unconfirmed => false,
         };
         is_due_to_connection && (!is_write || self.proves_no_effect())
     }
@@ -143,7 +142,11 @@ impl Failure {
                 report.ends_connection
                     || ErrorCategory::from_code(&report.code) == ErrorCategory::ReadOnly
             }
-            Cause::Engine(_) | Cause::Protocol(_) | Cause::Tls(_) | Cause::Canceled => false,
+            Cause::Engine(_)
+            | Cause::Protocol(_)
+            | Cause::Tls(_)
+            | Cause::Canceled
+            | Cause::Unconfirmed => false,
         }
     }
 
@@ -176,6 +179,11 @@ impl Failure {
             Cause::Canceled => Error::timeout(format!(
                 "{database} did not finish the statement within statement_timeout; it was canceled"
             )),
+            Cause::Unconfirmed => Error::timeout(format!(
+                "{database} has committed, but its synchronous standby has not confirmed that, so a \
+                 failover can undo the commit; check the standby"
+            ))
+            .with_detail("reason", "unreplicated"),
             Cause::NoResponse => Error::timeout(format!(
                 "{database} did not answer within statement_timeout, nor to the cancellation"
             )),
@@ -191,7 +199,7 @@ impl Failure {
         match &self.cause {
             Cause::Engine(_) | Cause::Tls(_) | Cause::Canceled => true,
             Cause::Server(report) => report.proves_no_effect(self.stage),
-            Cause::Lost(_) | Cause::Protocol(_) | Cause::NoResponse => false,
+            Cause::Lost(_) | Cause::Protocol(_) | Cause::NoResponse | Cause::Unconfirmed => false,
         }
     }
 }
@@ -271,7 +279,7 @@ fn server_error(
         ErrorCategory::InvalidRow => {
             Error::invalid(format!("{database}: the table refuses the row: {reason}"))
         }
-        ErrorCategory::TableMismatch | ErrorCategory::StaleStatement => {
+        ErrorCategory::TableMismatch => {
             schema_mismatch(format!("{database}: the statement does not fit its tables: {reason}"))
         }
         ErrorCategory::Corrupt => {
@@ -394,16 +402,12 @@ mod tests {
 
     #[test]
     fn only_writes_without_any_effect_are_retried() {
-        const RESULT_TYPE_CHANGED: &str = "0A000";
-        const UNKNOWN_PREPARED_STATEMENT: &str = "26000";
         let lost = |stage| Failure { cause: Cause::Lost(String::new()), stage };
 
         // The connection was stale, and the statement certainly had no effect.
         for failure in [
             fatal_error(ADMIN_SHUTDOWN, Stage::Unsent),
             fatal_error(ADMIN_SHUTDOWN, Stage::Sent),
-            ordinary_error(RESULT_TYPE_CHANGED, Stage::Sent),
-            ordinary_error(UNKNOWN_PREPARED_STATEMENT, Stage::Sent),
             lost(Stage::Unsent),
         ] {
             assert!(failure.may_repeat(IS_READ) && failure.may_repeat(IS_WRITE), "{failure:?}");
@@ -418,9 +422,9 @@ mod tests {
         for failure in [
             fatal_error(ADMIN_SHUTDOWN, Stage::Responding),
             fatal_error(ADMIN_SHUTDOWN, Stage::Complete),
-            ordinary_error(RESULT_TYPE_CHANGED, Stage::Unsent),
             ordinary_error(SERIALIZATION_FAILURE, Stage::Responding),
             Failure::no_response(),
+            Failure::unconfirmed(),
             Error::invalid("no").into(),
         ] {
             assert!(!failure.may_repeat(IS_READ) && !failure.may_repeat(IS_WRITE), "{failure:?}");

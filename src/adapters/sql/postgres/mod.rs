@@ -6,7 +6,8 @@
 //!         |  statements, rows         the texts of one table, and what their rows mean
 //!   access                            one query with a timeout, repeated if that is safe
 //!         |
-//!   pool -> connection                connections, each with its prepared statements
+//!   pool -> connection                connections, which keep no state on the server
+//!         |  standby                  commits that a failover may lose
 //!         |  tls, chain              encryption, and which servers to trust
 //!   failure, report                   what goes wrong, as errors of the engine
 //! ```
@@ -15,7 +16,7 @@
 //! 1. Every call ends. It waits up to `connect_timeout` for a connection and up to `statement_timeout`
 //!    for the statement. If the statement has to be canceled, the call waits up to another
 //!    `connect_timeout`. If `access` repeats the call, these times apply twice. A transaction first waits
-//!    up to `statement_timeout` for its turn.
+//!    for its turn, as long as an earlier one succeeds in each `statement_timeout`.
 //! 2. A write is one statement, or with versions one `transaction`. It is acknowledged after the commit.
 //! 3. The error of a failed write says whether the write was applied, or that this is unknown. `failure`
 //!    describes the rules.
@@ -37,6 +38,7 @@ mod report;
 mod rows;
 mod runtime;
 mod scan;
+pub(crate) mod standby;
 mod statements;
 mod tls;
 mod transaction;
@@ -45,7 +47,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 use self::access::{Parameter, Query, run_query};
 use self::connection::{Answer, column};
@@ -53,11 +55,12 @@ use self::describe::{TableDefinition, TableInfo};
 use self::pool::Pool;
 use self::runtime::Background;
 use self::statements::PayloadType;
-use self::transaction::BoundTransaction;
+use self::transaction::{BoundTransaction, Turns};
+use super::lanes::{Lane, LanePermits};
 use super::range::KeyRange;
 use super::schema::Versions;
 use super::schema::{Dialect, TableNames, is_schema_mismatch};
-use super::versions::{Decision, Transaction};
+use super::versions::{Decision, SUPPRESSED, Transaction};
 use super::{Identifier, TableOptions, payload, to_bigint};
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
@@ -73,7 +76,7 @@ pub struct PostgresDatabase {
     pool: Arc<Pool>,
     background: Background,
     /// Limits the number of calls that are waiting or running.
-    call_permits: Arc<Semaphore>,
+    call_permits: LanePermits,
 }
 
 impl PostgresDatabase {
@@ -83,7 +86,7 @@ impl PostgresDatabase {
         Arc::new(Self {
             pool: Pool::new(options),
             background: Background::new(),
-            call_permits: Arc::new(Semaphore::new(POSTGRES_ACCESSES_MAX)),
+            call_permits: LanePermits::new(POSTGRES_ACCESSES_MAX),
         })
     }
 
@@ -139,7 +142,7 @@ impl PostgresDatabase {
             database: Arc::clone(self),
             options: options.clone(),
             versions: versions.cloned(),
-            turns: Arc::new(Semaphore::new(transaction::TURNS)),
+            turns: Arc::new(Turns::new(self.pool.options().pool.max_open)),
             info: Arc::new(RwLock::new(Arc::new(info))),
             cleanup: Mutex::new(None),
         };
@@ -221,14 +224,14 @@ impl PostgresDatabase {
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
         // Each call holds a permit until its work ends, which limits the number of calls.
-        let permit = Arc::clone(&self.call_permits).try_acquire_owned();
+        let permit = self.call_permits.current().try_acquire_owned();
         let permit = permit.map_err(|_| self.overloaded_error())?;
         let work = async move {
             let _permit = permit;
             work.await
         };
 
-        match self.background.run(work).await? {
+        match self.background.run(Lane::current().scope(work)).await? {
             Some(result) => result,
             None if self.background.is_stopped() => Err(self.pool.closed_error()),
             // The background thread has dropped the work although the database is open: a bug.
@@ -267,8 +270,7 @@ pub struct PostgresTable {
     database: Arc<PostgresDatabase>,
     options: TableOptions,
     pub(super) versions: Option<Versions>,
-    /// Limits the number of transactions that have a connection.
-    turns: Arc<Semaphore>,
+    turns: Arc<Turns>,
     /// Statements and limits of the table. They are updated when a statement no longer matches the table.
     info: Arc<RwLock<Arc<TableInfo>>>,
     /// Keeps the periodic deletion of expired rows running. Dropping the sender stops it.
@@ -282,7 +284,7 @@ impl PostgresTable {
     }
 
     pub(super) async fn entry(&self, key: &Key) -> Result<Option<(Entry, Shape)>> {
-        let build_query = |table: &TableInfo| {
+        let build_query = |table: &Arc<TableInfo>| {
             Ok(Query::read(table.statements.entry.clone(), key_and_clock(table, key, None)?))
         };
         let (table, answer) = self.run_query(build_query).await?;
@@ -290,7 +292,7 @@ impl PostgresTable {
     }
 
     pub(super) async fn has(&self, key: &Key, time: Option<UnixMillis>) -> Result<bool> {
-        let build_query = |table: &TableInfo| {
+        let build_query = |table: &Arc<TableInfo>| {
             Ok(Query::read(table.statements.has.clone(), key_and_clock(table, key, time)?))
         };
         let (_, answer) = self.run_query(build_query).await?;
@@ -304,7 +306,7 @@ impl PostgresTable {
         shape: &Shape,
         ttl: Option<Ttl>,
     ) -> Result<Option<UnixMillis>> {
-        let build_query = |table: &TableInfo| {
+        let build_query = |table: &Arc<TableInfo>| {
             table.check_key(key)?;
             let payload = Box::new(encode(value, shape, table.payload_type)?);
             let mut parameters: Vec<Parameter> = vec![Box::new(key.to_string()), payload];
@@ -319,21 +321,17 @@ impl PostgresTable {
             Ok(Query::write(table.statements.upsert_ttl.clone(), parameters))
         };
         let (table, answer) = self.run_query(build_query).await?;
-        if answer.affected == 0 {
+        let Some(row) = answer.rows.first() else {
             return Err(Error::invalid(format!(
                 "the table refuses the row: a trigger of {} suppresses it",
                 table.names.table
             )));
-        }
-        // The statement returns the time at which the entry expires, if there is a time to live.
-        match answer.rows.first() {
-            None => Ok(None),
-            Some(row) => Ok(connection::to_deadline(column(row, 0)?)),
-        }
+        };
+        Ok(connection::to_deadline(column(row, 0)?))
     }
 
     pub(super) async fn delete(&self, key: &Key) -> Result<bool> {
-        let build_query = |table: &TableInfo| {
+        let build_query = |table: &Arc<TableInfo>| {
             Ok(Query::write(table.statements.delete.clone(), key_and_clock(table, key, None)?))
         };
         let (_, answer) = self.run_query(build_query).await?;
@@ -341,20 +339,22 @@ impl PostgresTable {
     }
 
     pub(super) async fn transact(&self, transaction: Arc<Transaction>) -> Result<Decision> {
-        let build_query = |table: &TableInfo| {
+        let build_query = |table: &Arc<TableInfo>| {
             Ok(Query::transaction(BoundTransaction {
                 transaction: Arc::clone(&transaction),
                 payloads: transaction.payloads(
                     |key| table.check_key(key),
                     |value, shape| encode(value, shape, table.payload_type),
                 )?,
-                sql: table.statements.transaction.clone().expect("the table has versions"),
-                clock: table.clock.clone(),
+                table: Arc::clone(table),
+                versions: self.versions.clone().expect("the table has versions"),
                 turns: Arc::clone(&self.turns),
-                idle_timeout: self.database.pool.options().connect_timeout,
             }))
         };
-        let (_, answer) = self.run_query(build_query).await?;
+        // The server quotes this message in the error of a cast.
+        let (_, answer) = self.run_query(build_query).await.map_err(|error| {
+            if error.message().contains(SUPPRESSED) { Error::invalid(SUPPRESSED) } else { error }
+        })?;
         Ok(answer.decision.expect("a transaction has a decision"))
     }
 
@@ -368,7 +368,7 @@ impl PostgresTable {
             return Ok(Read::default());
         };
         let build_query =
-            |table: &TableInfo| Ok(rows::list(table, &range, query.items_max(), rights, time));
+            |table: &Arc<TableInfo>| Ok(rows::list(table, &range, query.items_max(), rights, time));
         let (table, answer) = self.run_query(build_query).await?;
         rows::to_page(&table, query, &answer.rows)
     }
@@ -406,7 +406,7 @@ impl PostgresTable {
     /// Runs the query that `build_query` creates for the table.
     async fn run_query(
         &self,
-        build_query: impl Fn(&TableInfo) -> Result<Query>,
+        build_query: impl Fn(&Arc<TableInfo>) -> Result<Query>,
     ) -> Result<(Arc<TableInfo>, Answer)> {
         let table = self.info();
         let error = match self.database.run_query(build_query(&table)?).await {
@@ -443,10 +443,8 @@ fn current(info: &RwLock<Arc<TableInfo>>) -> Arc<TableInfo> {
 ///
 /// Ignores errors, because no caller waits for the result. The next cleanup tries again.
 async fn delete_expired_batch(pool: &Arc<Pool>, table: &TableInfo) -> bool {
-    let rows_max = i64::try_from(REMOVALS_MAX).expect("small");
-    let parameters: Vec<Parameter> = vec![Box::new(table.clock.clone()), Box::new(rows_max)];
-    let delete = Query::write(table.statements.delete_expired.clone(), parameters);
-    run_query(pool, &delete).await.is_ok_and(|answer| answer.affected == rows_max.unsigned_abs())
+    let delete = Query::script(statements::delete_expired(&table.names, &table.clock));
+    run_query(pool, &delete).await.is_ok_and(|answer| answer.affected == REMOVALS_MAX as u64)
 }
 
 /// Returns the parameters of a statement for one key: the key and the current time.

@@ -12,6 +12,8 @@
 //!    may have damaged its state. It is also closed if its caller goes away during a statement, and the
 //!    statement is then canceled.
 //! 3. Waiting for a connection ends after `connect_timeout`. Nothing has been sent in this case.
+//! 4. At most `max_open` calls of a lane have a connection or wait for the next one. The others wait in
+//!    front of the pool, where calls of the other lane pass them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -22,6 +24,7 @@ use tokio::time::{Instant, timeout_at};
 use super::connection::{Connection, Connector};
 use super::failure::Failure;
 use super::options::PostgresOptions;
+use crate::adapters::sql::lanes::LanePermits;
 use crate::core::types::error::{Error, Result};
 
 /// Connections to one database.
@@ -29,6 +32,7 @@ pub(super) struct Pool {
     options: PostgresOptions,
     /// Opens connections. It is created at first use, because it reads the certificate files.
     connector: OnceLock<Connector>,
+    admissions: LanePermits,
     permits: Arc<Semaphore>,
     idle: Mutex<Vec<Connection>>,
     is_closed: AtomicBool,
@@ -39,6 +43,7 @@ impl Pool {
         let options = options.clamp_to_limits();
         Arc::new(Self {
             connector: OnceLock::new(),
+            admissions: LanePermits::new(options.pool.max_open),
             permits: Arc::new(Semaphore::new(options.pool.max_open)),
             idle: Mutex::new(Vec::new()),
             is_closed: AtomicBool::new(false),
@@ -53,9 +58,12 @@ impl Pool {
     /// Returns an idle connection for one query, or opens a new one.
     pub(super) async fn lease(self: &Arc<Self>) -> Result<Lease, Failure> {
         let deadline = Instant::now() + self.options.connect_timeout;
-        let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await;
-        let permit =
-            permit.map_err(|_| self.exhausted_error())?.expect("the semaphore is never closed");
+        let permits = timeout_at(deadline, async {
+            let admission = self.admissions.current().acquire_owned().await;
+            let permit = Arc::clone(&self.permits).acquire_owned().await;
+            [permit, admission].map(|it| it.expect("the semaphores are never closed"))
+        });
+        let permits = permits.await.map_err(|_| self.exhausted_error())?;
         if self.is_closed.load(Ordering::Acquire) {
             return Err(self.closed_error().into());
         }
@@ -71,7 +79,7 @@ impl Pool {
         Ok(Lease {
             pool: Arc::clone(self),
             connection: Some(connection),
-            permit: Some(permit),
+            permits: Some(permits),
             was_idle,
             is_statement_running: false,
         })
@@ -160,7 +168,7 @@ pub(super) struct Lease {
     pool: Arc<Pool>,
     /// The connection, or None after it returned to the pool.
     connection: Option<Connection>,
-    permit: Option<OwnedSemaphorePermit>,
+    permits: Option<[OwnedSemaphorePermit; 2]>,
     was_idle: bool,
     /// True if a statement may be running.
     is_statement_running: bool,
@@ -193,7 +201,7 @@ impl Drop for Lease {
             return;
         };
         let pool = Arc::clone(&self.pool);
-        let permit = self.permit.take();
+        let permits = self.permits.take();
         let is_statement_running = self.is_statement_running;
         // Without a runtime, the background thread is stopping, which also closes the connection.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
@@ -204,7 +212,7 @@ impl Drop for Lease {
                     }
                     _ => connection.close().await,
                 }
-                drop(permit);
+                drop(permits);
             });
         }
     }

@@ -3,7 +3,7 @@
 //! A failed write either certainly had no effect, or its outcome is unknown. After a statement has been
 //! sent, three kinds of reports prove that it had no effect:
 //!
-//! 1. PostgreSQL reports ERROR. It has rolled the transaction back.
+//! 1. PostgreSQL reports ERROR before a commit. It has rolled the transaction back.
 //! 2. PostgreSQL reports FATAL or PANIC before it reports the statement as complete. It commits only after
 //!    that report.
 //! 3. A pooler reports an error that it uses only while a statement waits for a server.
@@ -26,8 +26,10 @@ pub(super) enum Stage {
     Sent,
     /// The server had started to respond to the statement.
     Responding,
-    /// The server had reported the statement as complete, so the commit may have happened.
+    /// The server had reported the statement as complete, or sent the row of a script, so the commit may have happened.
     Complete,
+    /// The server had committed a script. A late cancellation can still cause an error.
+    Committed,
 }
 
 /// Error report from PostgreSQL or a pooler.
@@ -88,7 +90,8 @@ impl Report {
         if !self.is_from_server {
             return self.is_pooler_rejection_before_forwarding();
         }
-        let may_have_committed = self.ends_connection && stage == Stage::Complete;
+        let may_have_committed =
+            stage == Stage::Committed || (self.ends_connection && stage == Stage::Complete);
         // PostgreSQL has lost its connection to another server, such as that of a foreign partition.
         let is_unsure = code.starts_with("08") || code == "40003";
         !(may_have_committed || is_unsure)
@@ -106,11 +109,9 @@ impl Report {
 
 /// Returns true for errors in a statement or its data. Only PostgreSQL itself detects these errors.
 fn is_statement_error(code: &SqlState) -> bool {
-    use ErrorCategory::{
-        Conflict, InvalidRow, NoPrivilege, ReadOnly, StaleStatement, TableMismatch,
-    };
+    use ErrorCategory::{Conflict, InvalidRow, NoPrivilege, ReadOnly, TableMismatch};
     let kind = ErrorCategory::from_code(code);
-    matches!(kind, Conflict | InvalidRow | NoPrivilege | ReadOnly | StaleStatement | TableMismatch)
+    matches!(kind, Conflict | InvalidRow | NoPrivilege | ReadOnly | TableMismatch)
 }
 
 /// Category of an SQLSTATE code.
@@ -136,8 +137,6 @@ pub(super) enum ErrorCategory {
     InvalidRow,
     /// The statement does not match the definition of the table.
     TableMismatch,
-    /// The server has forgotten the prepared statement, or its table has changed.
-    StaleStatement,
     /// The stored data is damaged.
     Corrupt,
     /// Plimsoll or PostgreSQL has a bug.
@@ -171,14 +170,13 @@ impl ErrorCategory {
             ("3D", _) => Self::NoDatabase,
             // Invalid grantor, dependent privileges.
             ("0L" | "2B", _) => Self::NoPrivilege,
-            // Unsupported feature (a changed result type), unknown prepared statement.
-            ("0A" | "26", _) => Self::StaleStatement,
-            // Unknown schema, syntax error or unknown name.
-            ("3F" | "42", _) => Self::TableMismatch,
+            // Unsupported feature, unknown schema, syntax error or unknown name.
+            ("0A" | "3F" | "42", _) => Self::TableMismatch,
             // Codes that are no errors, and misuse of transactions, cursors or savepoints.
-            ("00" | "01" | "02" | "03" | "0B" | "0F" | "0Z" | "24" | "25" | "34" | "3B", _) => {
-                Self::Bug
-            }
+            (
+                "00" | "01" | "02" | "03" | "0B" | "0F" | "0Z" | "24" | "25" | "26" | "34" | "3B",
+                _,
+            ) => Self::Bug,
             // Internal error.
             ("XX", _) => Self::Bug,
             // The other classes concern the data. Triggers can also raise codes of their own.
@@ -221,6 +219,8 @@ mod tests {
         for code in [DUPLICATE_KEY, SERIALIZATION_FAILURE, QUERY_CANCELED] {
             assert!(error(code).proves_no_effect(Stage::Complete), "{code}");
         }
+
+        assert!(!error(QUERY_CANCELED).proves_no_effect(Stage::Committed));
 
         // A fatal error may follow a commit, but only once the statement is complete.
         assert!(fatal(ADMIN_SHUTDOWN).proves_no_effect(Stage::Sent));

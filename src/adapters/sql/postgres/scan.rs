@@ -41,7 +41,7 @@ impl Scan {
 
     async fn read(&self, connection: &mut Connection) -> Result<Answer, Failure> {
         // The time is read once, so that both steps treat the same entries as expired.
-        let answer = connection.query(&select_now().into(), &[&self.clock]).await?;
+        let answer = connection.query(&select_now(), &[&self.clock]).await?;
         let row = answer.rows.first().ok_or_else(|| Error::internal("the server has no clock"))?;
         let now: i64 = column(row, 0)?;
         let keys = self.find_readable_keys(connection, now).await?;

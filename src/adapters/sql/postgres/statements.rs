@@ -13,11 +13,14 @@
 
 use std::sync::Arc;
 
+use crate::adapters::sql::SqlClock;
 use crate::adapters::sql::range::KeyRange;
 use crate::adapters::sql::schema::TableNames;
 use crate::adapters::sql::schema::Versions;
 use crate::adapters::sql::versions::version_columns;
-use crate::core::types::limits::{KEY_BYTES_MAX, PAGE_BYTES_MAX, PAYLOAD_BYTES_MAX, TTL_MS_MAX};
+use crate::core::types::limits::{
+    KEY_BYTES_MAX, PAGE_BYTES_MAX, PAYLOAD_BYTES_MAX, REMOVALS_MAX, TTL_MS_MAX,
+};
 
 /// Maximum size of the JSON payloads that the server sends for one page, exceeded by one row at most.
 ///
@@ -37,7 +40,7 @@ pub(super) enum PayloadType {
     Jsonb,
 }
 
-/// SQL texts of the statements. Each connection prepares a text once and caches the result.
+/// SQL texts of the statements. Those that write to a table with versions are in `transaction`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Statements {
     /// SQL that reads an entry. Parameters: key, current time.
@@ -52,8 +55,6 @@ pub(super) struct Statements {
     pub(super) upsert_ttl: Arc<str>,
     /// SQL that deletes an entry that has not expired. Parameters: key, current time.
     pub(super) delete: Arc<str>,
-    /// SQL that deletes expired rows. Parameters: current time, maximum number of rows.
-    pub(super) delete_expired: Arc<str>,
     /// SQL that lists the entries of a range in key order.
     ///
     /// Parameters: current time, start, maximum number of rows, maximum payload bytes, end.
@@ -65,53 +66,6 @@ pub(super) struct Statements {
     /// SQL that reads the entries of given keys, with the same columns as `list_entries`.
     /// Parameters: current time, array of keys, maximum number of rows, maximum payload bytes.
     pub(super) entries_by_keys: Arc<str>,
-    /// SQL of the writes to a table with versions.
-    pub(super) transaction: Option<TransactionStatements>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct TransactionStatements {
-    /// SQL that locks the counter.
-    pub(super) lock: Arc<str>,
-    /// SQL that reads the counter and rows. It locks the rows, so that a cleanup skips them.
-    ///
-    /// Parameters: current time, keys. Columns: epoch, last revision, current time, and the key, revision
-    /// and deadline of a row, which are NULL if there are no rows.
-    pub(super) read: Arc<str>,
-    /// SQL that makes all changes, and returns a row for each.
-    /// Parameters: revision, keys to delete, and the keys, payloads and deadlines to write.
-    pub(super) write: Arc<str>,
-}
-
-impl TransactionStatements {
-    fn new(names: &TableNames, payload_type: PayloadType, versions: &Versions) -> Self {
-        let TableNames { table, key, payload, expire } = names;
-        let Versions { column, counter, .. } = versions;
-        let (select_counter, revision) = (versions.select_counter(), versions.revision_sql());
-        let rows = format!("FROM {table} WHERE {key} = ANY (CAST($2 AS text[]))");
-        let read = format!(
-            "SELECT counter.*, ({}), found.* FROM ({select_counter}) AS counter LEFT JOIN \
-             (SELECT CAST({key} AS text), {revision}, {expire} {rows} FOR UPDATE) AS found ON true",
-            select_now()
-        );
-        let write = format!(
-            "WITH counted AS (UPDATE {counter} SET revision = CAST($1 AS bigint) WHERE id = 1 RETURNING 1), \
-             deleted AS (DELETE {rows} RETURNING 1), \
-             written AS (INSERT INTO {table} ({key}, {payload}, {expire}, {column}) \
-                 SELECT put.key, {}, put.deadline, CAST($1 AS bigint) \
-                 FROM unnest(CAST($3 AS text[]), CAST($4 AS bytea[]), CAST($5 AS bigint[])) \
-                 AS put (key, payload, deadline) \
-                 ON CONFLICT ({key}) DO UPDATE SET {payload} = excluded.{payload}, \
-                 {expire} = excluded.{expire}, {column} = excluded.{column} RETURNING 1) \
-             TABLE counted UNION ALL TABLE deleted UNION ALL TABLE written",
-            payload_type.write_sql("put.payload")
-        );
-        Self {
-            lock: format!("{select_counter} FOR UPDATE").into(),
-            read: read.into(),
-            write: write.into(),
-        }
-    }
 }
 
 /// SQL of a statement over a key range, in one variant with an end parameter and one without.
@@ -159,12 +113,7 @@ impl Statements {
             format!("CASE WHEN {size} <= {PAYLOAD_BYTES_MAX} THEN {read_payload} END");
 
         // An upsert with a time to live takes the milliseconds as $3 and the current time as $4.
-        // An exact deadline, $5, has the bounds of `Ttl::until`.
-        let now = now_ms("$4");
-        let deadline = format!(
-            "CASE WHEN CAST($5 AS bigint) IS NULL THEN CAST($3 AS bigint) + {now} \
-             ELSE least(greatest(CAST($5 AS bigint), {now} + 1), {now} + {TTL_MS_MAX}) END"
-        );
+        let deadline = deadline_sql("CAST($3 AS bigint)", "CAST($5 AS bigint)", &now_ms("$4"));
         let new_payload = payload_type.write_sql("CAST($2 AS bytea)");
         let upsert = |deadline: &str| {
             format!(
@@ -178,14 +127,13 @@ impl Statements {
             |condition: &str| select_entries(names, payload_type, &version, condition);
         let keys_where = |condition: &str| select_keys(names, condition);
         Self {
-            transaction: versions.map(|it| TransactionStatements::new(names, payload_type, it)),
             entry: format!("SELECT {payload_if_small}, {size}, {expire}, {version} {live_row}")
                 .into(),
             has: format!("SELECT 1 {live_row}").into(),
-            upsert: upsert("NULL").into(),
-            upsert_ttl: format!("{} RETURNING {expire}", upsert(&deadline)).into(),
-            delete: format!("DELETE {live_row}").into(),
-            delete_expired: delete_expired(names).into(),
+            upsert: format!("{} RETURNING CAST(NULL AS bigint), {SHOW_WARNINGS}", upsert("NULL"))
+                .into(),
+            upsert_ttl: format!("{} RETURNING {expire}, {SHOW_WARNINGS}", upsert(&deadline)).into(),
+            delete: format!("DELETE {live_row} RETURNING {SHOW_WARNINGS}").into(),
             list_entries: RangeStatement::new(names, "$5", entries_where),
             list_keys: RangeStatement::new(names, "$4", keys_where),
             entries_by_keys: entries_where(&format!("{key} = ANY (CAST($2 AS text[]))")).into(),
@@ -194,12 +142,17 @@ impl Statements {
 }
 
 /// Returns the SQL that deletes a batch of expired rows, and skips rows that are locked.
-fn delete_expired(TableNames { table, key, expire, .. }: &TableNames) -> String {
-    let is_expired = format!("{expire} <= (SELECT {})", now_ms("$1"));
+///
+/// It has no parameters, so that the server never waits for the client with these rows locked.
+pub(super) fn delete_expired(
+    TableNames { table, key, expire, .. }: &TableNames,
+    clock: &SqlClock,
+) -> String {
+    let is_expired = format!("{expire} <= (SELECT {})", now_ms(&bigint(clock.time_override_ms())));
     format!(
         "DELETE FROM {table} WHERE {key} = ANY (ARRAY(SELECT {key} FROM {table} \
          WHERE {is_expired} AND {key} IS NOT NULL \
-         LIMIT CAST($2 AS bigint) FOR UPDATE SKIP LOCKED)) AND {is_expired}"
+         LIMIT {REMOVALS_MAX} FOR UPDATE SKIP LOCKED)) AND {is_expired}"
     )
 }
 
@@ -275,7 +228,7 @@ impl PayloadType {
     }
 
     /// Returns the SQL that converts the bytes of a payload to the type of the payload column.
-    fn write_sql(self, bytes: &str) -> String {
+    pub(super) fn write_sql(self, bytes: &str) -> String {
         let text = format!("convert_from({bytes}, 'UTF8')");
         match self {
             Self::Bytes => bytes.to_owned(),
@@ -286,12 +239,28 @@ impl PayloadType {
     }
 }
 
+/// Returns the SQL for the deadline of a write. An exact deadline, `until`, has the bounds of `Ttl::until`.
+pub(super) fn deadline_sql(ttl: &str, until: &str, now: &str) -> String {
+    format!(
+        "CASE WHEN {until} IS NULL THEN {ttl} + {now} \
+         ELSE least(greatest({until}, {now} + 1), {now} + {TTL_MS_MAX}) END"
+    )
+}
+
+/// Returns the SQL for a number, or for NULL.
+pub(super) fn bigint(number: Option<i64>) -> String {
+    format!("CAST({} AS bigint)", number.map_or_else(|| "NULL".to_owned(), |it| it.to_string()))
+}
+
+/// SQL that makes the commit send its warning about a `standby`, whatever the settings of the role are.
+const SHOW_WARNINGS: &str = "set_config('client_min_messages', 'warning', true)";
+
 /// SQL clause that compares keys by their bytes.
 const BYTEWISE: &str = "COLLATE \"C\"";
 
 /// Returns SQL for the current time in Unix milliseconds, rounded down: the parameter, or the server's
 /// clock if the parameter is NULL.
-fn now_ms(parameter: &str) -> String {
+pub(super) fn now_ms(parameter: &str) -> String {
     format!(
         "coalesce(CAST({parameter} AS bigint), \
          CAST(floor(extract(epoch FROM clock_timestamp()) * 1000) AS bigint))"

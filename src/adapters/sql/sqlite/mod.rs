@@ -33,13 +33,14 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use rusqlite::Connection;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 use self::connection::Opener;
 use self::failure::Failure;
 use self::readers::{Readers, run_blocking};
 use self::statements::TableInfo;
 use self::writer::{CleanupGuard, Job, Request, Write, Written};
+use super::lanes::LanePermits;
 use super::schema::Versions;
 use super::schema::{Dialect, KeyLimit, TableNames, is_schema_mismatch};
 use super::versions::{Decision, Transaction};
@@ -97,7 +98,7 @@ pub struct SqliteDatabase {
     readers: Arc<Readers>,
     writer: Mutex<WriterState>,
     /// Limits the number of writes that are queued or running.
-    write_permits: Arc<Semaphore>,
+    write_permits: LanePermits,
 }
 
 #[derive(Debug)]
@@ -115,7 +116,7 @@ impl SqliteDatabase {
         Arc::new(Self {
             readers: Arc::new(Readers::new(Opener::new(options))),
             writer: Mutex::new(WriterState::Idle),
-            write_permits: Arc::new(Semaphore::new(SQLITE_WRITES_MAX)),
+            write_permits: LanePermits::new(SQLITE_WRITES_MAX),
         })
     }
 
@@ -249,7 +250,7 @@ impl SqliteDatabase {
     }
 
     async fn write(&self, write: Write) -> Result<Written> {
-        let permit = Arc::clone(&self.write_permits).acquire_owned();
+        let permit = self.write_permits.current().acquire_owned();
         let permit = permit.await.expect("the semaphore is never closed");
         let (reply, answer) = oneshot::channel();
         self.send_to_writer(Request::Write(Job { write, reply, permit }))?;

@@ -12,7 +12,7 @@
 //!    failure, because the writes would wait for the same lock again.
 //! 4. If a commit may or may not have succeeded, the outcome is `unknown`, and the writer does not retry.
 //! 5. If the caller drops the future of a queued write, the write is applied completely or not at all.
-//! 6. At most [`SQLITE_WRITES_MAX`] writes are queued or running. Further callers wait.
+//! 6. At most [`SQLITE_WRITES_MAX`] writes of each lane are queued or running. Further callers wait.
 //!
 //! The writer also deletes expired rows (a *cleanup*). It deletes them in batches between the groups of
 //! writes and does not wait for locks, so a cleanup delays writes by one batch at most.

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::Shared;
+#[cfg(feature = "sql")]
+use crate::adapters::sql::lanes::Lane;
 use crate::core::lock::{Answer, End, Phase, Request};
 use crate::core::types::clock::Clock as _;
 use crate::core::types::entry::{Condition, Entry, PutOptions, Ttl};
@@ -79,7 +81,10 @@ impl Task {
                 value = self.ticket.claim(self.shared.name());
             }
             let read_since_ms = (request == Request::Read).then(|| self.shared.now_ms());
-            let (answer, entry, error) = match self.call(request, &value, in_doubt.as_ref()).await {
+            let call = self.call(request, &value, in_doubt.as_ref());
+            #[cfg(feature = "sql")]
+            let call = self.lane(request).scope(call);
+            let (answer, entry, error) = match call.await {
                 Ok((answer, entry)) => (answer, entry, None),
                 Err(error) => match answer_for_error(request, &error) {
                     Answer::Rejected => (Answer::Rejected, None, None),
@@ -105,6 +110,15 @@ impl Task {
             // A memory store answers at once, so nothing else would make this loop yield.
             tokio::task::yield_now().await;
         }
+    }
+
+    /// Returns the lane of a call. A holder makes one call at a time, so its reads are urgent too.
+    #[cfg(feature = "sql")]
+    fn lane(&self, request: Request) -> Lane {
+        let is_waiting =
+            self.shared.state.borrow().holder.phase(self.shared.now_ms()) == Phase::Waiting;
+        let is_renewal = matches!(request, Request::Put(Condition::Version(_)));
+        if is_waiting && !is_renewal { Lane::Ordinary } else { Lane::Urgent }
     }
 
     /// Returns the answer, and the entry that the call has written or found.

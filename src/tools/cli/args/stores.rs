@@ -390,20 +390,40 @@ Exit codes: that of the command, or 128 plus the signal that ended it; 1 someone
 lock, 2 wrong usage, 3 store unavailable, 75 the lock was lost and the command stopped,
 126 the program can't be started, 127 it was not found";
 
-pub(super) const COPY_EXAMPLES: &str = "\
+/// Appends the advice on fencing tokens to the help of a command that moves entries.
+macro_rules! with_fencing_tokens {
+    ($help:literal) => {
+        concat!(
+            $help,
+            "
+
+Fencing tokens do not move: the new store counts its own. To keep them growing,
+stop the programs that take locks, and print a last token N of the old store
+with `plimsoll lock OLD moved -- printenv PLIMSOLL_FENCING_TOKEN`.
+In an SQL store, then run `UPDATE <table>_revision SET revision = revision + N`.
+For a Raft store, make a backup and restore it with `--tokens-above N`."
+        )
+    };
+}
+
+pub(super) const COPY_EXAMPLES: &str = with_fencing_tokens!(
+    "\
 Examples:
   plimsoll copy kv:sessions app:records --dry-run
   plimsoll copy kv:blog kv:blog-backup
   plimsoll copy app:records kv:records --prefix user: --after user:4711
   plimsoll copy --cluster localhost:7947 --secret-file secret crdt:carts crdt-durable:carts
 
-Each copy is read back and compared. It keeps the deadline, but gets a new version.";
+Each copy is read back and compared. It keeps the deadline, but gets a new version."
+);
 
-pub(super) const EXPORT_EXAMPLES: &str = r#"Examples:
+pub(super) const EXPORT_EXAMPLES: &str = with_fencing_tokens!(
+    r#"Examples:
   plimsoll export app:deployments >saved.jsonl
   plimsoll import app:records saved.jsonl
   plimsoll import deployments - --cluster localhost:7947 --secret-file secret <saved.jsonl
 
 Each line is an entry, such as {"key":"k","value":[1,2],"expires_at":4102444800}.
 Values and deadlines stay exact; versions are new. An import replaces the keys
-in its file, leaves all others, and can be repeated."#;
+in its file, leaves all others, and can be repeated."#
+);

@@ -1,5 +1,7 @@
 //! A store or a namespace of `KV`, as the source or the target of entries.
 
+use std::io::{self, IsTerminal as _};
+
 use bytes::Bytes;
 
 use crate::adapters::json;
@@ -113,6 +115,7 @@ impl ConvertedEntry {
 }
 
 impl Endpoint {
+    /// Says what a move to this endpoint does not keep.
     pub async fn warn_if_in_memory(&self, engine: &Plimsoll) {
         match self {
             Self::Namespace(_) => kv::warn_if_in_memory(engine).await,
@@ -120,6 +123,16 @@ impl Endpoint {
                 let id = store.id();
                 output::warning(&format!(
                     "{id} is in memory: the copy is lost when this command ends"
+                ));
+            }
+            // A released lock leaves no trace, so this note may not apply. It stays out of the logs of scripts.
+            Self::Store(store)
+                if io::stderr().is_terminal() && store.info().is_ok_and(|it| it.transact) =>
+            {
+                output::progress(&format!(
+                    "fencing tokens do not move with entries, so locks in {} may get smaller ones; \
+                     --help says how to keep them growing",
+                    store.id()
                 ));
             }
             Self::Store(_) => {}

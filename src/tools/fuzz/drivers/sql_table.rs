@@ -12,6 +12,7 @@ use tokio_postgres::types::{ToSql, Type};
 
 use super::process::{Process, Program};
 use super::wire::{Endpoints, Transcript};
+use crate::adapters::sql::postgres::standby::StandbyWarning;
 use crate::core::check::history::{Request, ReturnValue};
 use crate::core::types::entry::Condition;
 use crate::core::types::error::{Error, Result};
@@ -31,7 +32,7 @@ enum Database {
 }
 
 enum SqlConnection {
-    Postgres(tokio_postgres::Client),
+    Postgres(tokio_postgres::Client, StandbyWarning),
     Sqlite(Box<Process>),
 }
 
@@ -84,7 +85,7 @@ impl Driver for SqlTable {
 
     async fn server_version(&self) -> Option<String> {
         match self.database.connect(0).await.ok()? {
-            SqlConnection::Postgres(client) => {
+            SqlConnection::Postgres(client, _) => {
                 let row = client
                     .query_typed("SELECT current_setting('server_version')", &[])
                     .await
@@ -169,8 +170,9 @@ impl Database {
                 let stream = endpoints.of_client(client).connect().await?;
                 let (client, traffic) =
                     config.connect_raw(stream, NoTls).await.map_err(from_postgres)?;
-                tokio::spawn(traffic);
-                Ok(SqlConnection::Postgres(client))
+                let warning = StandbyWarning::default();
+                tokio::spawn(warning.clone().drive(traffic));
+                Ok(SqlConnection::Postgres(client, warning))
             }
             Self::Sqlite(program) => {
                 Ok(SqlConnection::Sqlite(Box::new(program.start(Vec::new(), None).await?.0)))
@@ -183,8 +185,14 @@ impl SqlConnection {
     /// Runs a statement, and returns the number in its only row, or None if there is no row.
     async fn query(&mut self, statement: Statement) -> Result<Option<i64>> {
         match self {
-            Self::Postgres(client) => {
-                query_postgres(client, &statement).await.map_err(from_postgres)
+            Self::Postgres(client, warning) => {
+                let result = query_postgres(client, &statement).await;
+                if warning.take() {
+                    return Err(unavailable(
+                        "the synchronous standby has not confirmed the commit",
+                    ));
+                }
+                result.map_err(from_postgres)
             }
             Self::Sqlite(process) => {
                 let Statement { sql, key, numbers } = statement;

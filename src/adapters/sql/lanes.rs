@@ -1,0 +1,46 @@
+//! Lets the calls that keep a lock pass the other calls of a process.
+//!
+//! A renewal that waited behind a burst of writes would lose its lock. So each queue in front of a
+//! database has two lanes. The lane belongs to the caller's task, because the layers between a lock
+//! and its table treat a renewal like any other put.
+
+use std::sync::Arc;
+
+use tokio::sync::Semaphore;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lane {
+    Ordinary,
+    /// Calls that keep or release a lock.
+    Urgent,
+}
+
+tokio::task_local! {
+    static LANE: Lane;
+}
+
+impl Lane {
+    /// Runs a future whose calls use this lane.
+    pub(crate) fn scope<F: Future>(self, calls: F) -> impl Future<Output = F::Output> {
+        LANE.scope(self, calls)
+    }
+
+    pub(super) fn current() -> Self {
+        LANE.try_with(|lane| *lane).unwrap_or(Self::Ordinary)
+    }
+}
+
+/// Limit on concurrent calls that applies to each lane separately.
+#[derive(Debug)]
+pub(super) struct LanePermits([Arc<Semaphore>; 2]);
+
+impl LanePermits {
+    pub(super) fn new(permits: usize) -> Self {
+        Self([(); 2].map(|()| Arc::new(Semaphore::new(permits))))
+    }
+
+    /// Returns the permits of the caller's lane.
+    pub(super) fn current(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.0[usize::from(Lane::current() == Lane::Urgent)])
+    }
+}
