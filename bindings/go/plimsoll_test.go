@@ -356,3 +356,37 @@ func TestHookLearnsThatTheNodeHasStopped(t *testing.T) {
 		t.Fatal(line)
 	}
 }
+
+// migrated reads an old member in place of the one that it writes.
+type migrated struct{ N int }
+
+func (m *migrated) UnmarshalJSON(text []byte) error {
+	var members map[string]int
+	err := json.Unmarshal(text, &members)
+	m.N = members["N"] + members["old"]
+	return err
+}
+
+func expectUpdate[T any](t *testing.T, stored string, change func(*T), want string) {
+	t.Helper()
+	_, store := open(t, "app:cache")
+	check(store.Set(ctx, "k", json.RawMessage(stored)))
+	must(plimsoll.Update(ctx, store, "k", func(it T, _ bool) (T, error) { change(&it); return it, nil }))
+	if got := string(must(store.Entry(ctx, "k")).Value); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+func TestUpdateKeepsWhatItsTypeCannotHold(t *testing.T) {
+	type job struct {
+		N     int
+		Cost  float64
+		Owner string `json:",omitempty"`
+		Steps []job
+	}
+	expectUpdate(t, `{"cost":2.0,"n":1,"owner":null,"x":[]}`, func(it *job) { it.N++ }, `{"cost":2.0,"n":2,"owner":null,"x":[]}`)
+	expectUpdate(t, `{"owner":"a","x":1}`, func(it *job) { it.Owner = "" }, `{"x":1}`)
+	expectUpdate(t, `[{"n":1,"x":1},{"n":2,"x":2}]`, func(it *[]job) { *it = (*it)[1:] }, `[{"n":2,"x":2}]`)
+	expectUpdate(t, `{"a":null,"b":1.0}`, func(it *map[string]any) { delete(*it, "a") }, `{"b":1.0}`)
+	expectUpdate(t, `{"old":1}`, func(it *migrated) { it.N++ }, `{"N":2}`)
+}

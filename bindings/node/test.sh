@@ -7,6 +7,7 @@ source=$(cd "$(dirname "$0")" && pwd)
 target=$(cd "${CARGO_TARGET_DIR:-$source/../target}" && pwd)
 plimsoll=${PLIMSOLL:?name the program plimsoll}
 [[ $plimsoll != */* ]] || plimsoll=$(realpath "$plimsoll")
+export PLIMSOLL=$plimsoll
 export npm_config_audit=false npm_config_fund=false npm_config_update_notifier=false npm_config_loglevel=error
 
 tools=$target/node

@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
 # Lints and tests the Python package. Run `cargo build` in bindings/ first; $PLIMSOLL names the command line.
-# Arguments go to pytest.
+# Arguments go to pytest. $PLIMSOLL_PYTHONS names a folder with further installations of Python.
 set -euo pipefail
 target=$(realpath "${CARGO_TARGET_DIR:-$(dirname "$0")/../target}")
 PLIMSOLL=$(realpath "$(command -v "${PLIMSOLL:-plimsoll}")")
 cd "$(dirname "$0")"
 
 venv=$target/python
-tools=(gevent==26.9.0 gunicorn==27.0.1 mypy==2.5.0 pytest==9.2.0 ruff==0.17.8)
+pytest=pytest==9.2.0
+tools=(gevent==26.9.0 gunicorn==27.0.1 mypy==2.5.0 "$pytest" ruff==0.17.8)
 if [ "$(cat "$venv/tools" 2>/dev/null)" != "${tools[*]}" ]; then
     python3 -m venv --clear "$venv"
     "$venv/bin/pip" install --quiet --disable-pip-version-check "${tools[@]}"
@@ -29,3 +30,14 @@ mypy src/plimsoll tests bench.py cost.py ../conformance ../../examples/tickets
 mypy --platform win32 src/plimsoll
 (cd "$venv" && stubtest plimsoll._native)
 pytest -q -p no:cacheprovider "$@"
+
+# The same library serves each version. These tests depend on the interpreter's exit, event loop and objects.
+[ -n "${PLIMSOLL_PYTHONS:-}" ] || exit 0
+for installation in "$PLIMSOLL_PYTHONS"/*; do
+    python=$installation/bin/python
+    modules=$venv/others/$(basename "$installation")
+    [ -d "$modules" ] || "$python" -m pip install --quiet --disable-pip-version-check --root-user-action ignore --target "$modules" "$pytest"
+    ln -sfn "$package" "$modules/plimsoll"
+    "$python" --version
+    PYTHONPATH=$modules "$python" -m pytest -q -p no:cacheprovider tests/test_{exit,order,values}.py
+done

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use plimsoll::json::payload;
 use plimsoll::limits::VALUE_BYTES_MAX;
 use plimsoll::protocol::Phase;
 use plimsoll::store::MemoryStore;
@@ -147,4 +148,100 @@ async fn failed_batches_say_how_much_is_written() {
         (error.detail("written"), error.outcome()),
         (Some(&128.into()), Some(Outcome::Unknown))
     );
+}
+
+/// Returns the document that an update of the key `k` makes of a stored one.
+async fn updated(
+    store: &StoreHandle,
+    stored: &str,
+    update: impl Future,
+) -> (plimsoll::Value, Shape) {
+    let (value, shape) = document(stored);
+    store.put_shaped("k", value, &shape, Default::default()).await.unwrap();
+    update.await;
+    let read = store.read("k").await.unwrap();
+    let entry = read.found.unwrap();
+    (entry.value, read.shapes.get(&entry.key).clone())
+}
+
+fn document(json: &str) -> (plimsoll::Value, Shape) {
+    let json = json.replace("BYTES", "{'$plimsoll':'bytes','hex':'61'}").replace('\'', "\"");
+    payload::decode_shaped(json.as_bytes()).unwrap()
+}
+
+#[tokio::test]
+async fn update_keeps_what_its_function_cannot_see() {
+    // The function returns the value of the second document, without its shape.
+    let cases = [
+        (
+            "{'n':1,'a':[],'b':null,'c':[1,null,3,null],'d':BYTES}",
+            "{'n':2,'a':[],'b':null,'c':[1,null,3,null],'d':BYTES}",
+        ),
+        ("{'$plimsoll':'table','i:1':1}", "{'$plimsoll':'table','i:1':1,'i:2':2}"),
+        ("{'a':[1],'b':{},'c':null,'d':[]}", "{'a':[],'b':[1],'c':1,'d':{'x':1}}"),
+        ("[1,null,3,null]", "[2,null,3,null]"),
+        ("[1,null,3]", "[9]"),
+        ("['x',BYTES,[]]", "[BYTES,[],'y']"),
+        ("[{'id':1,'a':null},{'id':2,'b':null}]", "[{'id':2,'b':null},{'id':3}]"),
+        ("[{'id':1,'a':null},{'id':2,'b':[]}]", "[{'id':2,'b':[],'n':1},{'id':1,'a':null,'n':1}]"),
+        ("{'a':1,'b':null}", "{'other':1}"),
+        ("[1.0]", "[1]"),
+    ];
+    for kind in [Kind::Memory, Kind::VersionedSqlite, Kind::RaftClient] {
+        let fixture = Fixture::open(kind, 0).await;
+        let store = fixture.acquire();
+        for (stored, new) in cases {
+            let update = store.update("k", within(9), |_| Ok(document(new).0));
+            assert_eq!(updated(&store, stored, update).await, document(new), "{kind:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn update_empties_a_list_in_a_store_without_shapes() {
+    let (_faulty, store) = Faulty::open();
+    let update = store.update("k", within(9), |_| Ok(plimsoll::Value::table()));
+    assert_eq!(updated(&store, "[1]", update).await, document("{}"));
+}
+
+#[cfg(feature = "serde")]
+#[tokio::test]
+async fn typed_update_keeps_what_its_type_cannot_hold() {
+    #[derive(Default, serde::Serialize, serde::Deserialize)]
+    #[serde(default)]
+    struct Job {
+        #[serde(alias = "tries")]
+        n: u32,
+        cost: Option<f64>,
+        owner: Option<String>,
+        tags: std::collections::BTreeSet<String>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        steps: Vec<Job>,
+    }
+    let store = StoreHandle::new("app:jobs", MemoryStore::open(MemoryOptions::default()));
+    let check = async |stored, change: fn(&mut Job), expected| {
+        let update = store.update_as("k", within(9), |job: Option<Job>| {
+            let mut job = job.unwrap();
+            change(&mut job);
+            Ok(job)
+        });
+        assert_eq!(updated(&store, stored, update).await, document(expected));
+    };
+    let rest = "'cost':2,'owner':null,'tags':['b','a'],'steps':[],'x':[null,BYTES]";
+    let [one, two] = [1, 2].map(|n| format!("{{'n':{n},{rest}}}"));
+    check(one.as_str(), |it| it.n += 1, two.as_str()).await;
+    check("{'owner':'a','x':1}", |it| it.owner = None, "{'x':1}").await;
+    check(
+        "{'steps':[{'n':1,'x':1},{'n':2,'x':2}]}",
+        |it| _ = it.steps.remove(0),
+        "{'steps':[{'n':2,'x':2}]}",
+    )
+    .await;
+    check("{'tries':1,'tags':[],'x':1}", |it| it.n += 1, "{'n':2,'tags':[],'x':1}").await;
+    check(
+        "{'n':1,'tags':['b','a'],'x':1}",
+        |it| _ = it.tags.remove("a"),
+        "{'n':1,'tags':['b'],'x':1}",
+    )
+    .await;
 }

@@ -88,3 +88,59 @@ fn invalid_sandbox_limits_are_wrong_usage() {
         assert!(stderr.contains(message), "{options:?} {stderr}");
     }
 }
+
+#[test]
+fn page_ends_at_a_part_of_the_memory_limit() {
+    let script = "local row = {} for i = 1, 4000 do row[i] = false end
+        for _, id in ipairs {'cache', 'records', 'deployments', 'sessions'} do
+          local store, count = require('store').get('app:' .. id), 0
+          for i = 1, 12 do assert(store:set('k' .. i, row)) end
+          for _ in store:items() do count = count + 1 end
+          assert(count == 12 and #store:list().items < 6, id)
+        end";
+    let options = ["--sandbox", "--memory", "2MiB", "--time", "100s"];
+    let (code, _, stderr) = run(&TempDir::new().unwrap(), &options, script);
+    assert_eq!(code, 0, "{stderr}");
+}
+
+#[test]
+fn watches_share_a_part_of_the_memory_limit() {
+    // Only a watch that has read ahead still has a change that has left the history.
+    let script = "for _, id in ipairs {'cache', 'deployments'} do
+          local store, watches, kept = require('store').get('app:' .. id), {}, 0
+          for i = 1, 40 do watches[i] = store:watch {prefix = 'k'} end
+          assert(store:set('k', ('x'):rep(2e5)))
+          for _ = 1, 20 do assert(store:set('other', ('x'):rep(1e6))) end
+          for _, watch in ipairs(watches) do
+            local change, err = watch:next(50)
+            if change then kept = kept + 1 else assert(err:details().reason == 'compacted', err) end
+          end
+          assert(kept >= 5 and kept <= 20, id .. kept)
+        end";
+    let options = ["--sandbox", "--memory", "8MiB", "--time", "100s"];
+    let (code, _, stderr) = run(&TempDir::new().unwrap(), &options, script);
+    assert_eq!(code, 0, "{stderr}");
+}
+
+#[test]
+fn update_keeps_the_nulls_and_kinds_of_tables_wherever_they_move() {
+    let folder = TempDir::new().unwrap();
+    for (stored, change, expected) in [
+        ("{'a':[],'b':null,'c':[1,null,3]}", "d.n = 1", "{'a':[],'b':null,'c':[1,null,3],'n':1}"),
+        ("[[],{},{'a':null}]", "d[1], d[2], d[3] = d[3], d[1], d[2]", "[{'a':null},[],{}]"),
+        ("{'a':[{'x':null}],'b':[]}", "d.b[1] = table.remove(d.a)", "{'a':[],'b':[{'x':null}]}"),
+        ("{'a':[1,null],'b':{'x':1,'y':null}}", "d.a, d.b = {}, {}", "{'a':[],'b':{}}"),
+        ("{'a':1,'b':null}", "d = {a = 2, old = d}", "{'a':2,'b':null,'old':{'a':1,'b':null}}"),
+    ] {
+        program::run(
+            &folder,
+            &["set", "app:deployments", "k", &stored.replace('\'', "\""), "--json"],
+        );
+        let script = format!(
+            "assert(require('store').get('app:deployments'):update('k', function(d) {change} return d end))"
+        );
+        let (_, _, stderr) = run(&folder, &["--sandbox", "--time", "100s"], &script);
+        let json = program::run(&folder, &["get", "app:deployments", "k", "--json"]).stdout;
+        assert_eq!(json.trim().replace('"', "'"), expected, "{stderr}");
+    }
+}

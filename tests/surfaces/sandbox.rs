@@ -186,6 +186,31 @@ const ESCAPES: &[(&str, End, &str)] = &[
     ("memory held by handles", Memory, "
         local store, t = require('store'), {}
         while true do t[#t + 1] = store.get('app:cache') end"),
+    ("copies for set_many", Memory, "
+        local cache, row, t = require('store').get('app:cache'), {}, {}
+        for i = 1, 20000 do row[i] = false end for i = 1, 40 do t['k' .. i] = row end
+        pcall(cache.set_many, cache, t)"),
+    ("copies for a transaction", Memory, "
+        local cache, row, t = require('store').get('app:cache'), {}, {}
+        local put = {op = 'put', key = 'k', value = ('x'):rep(1e6)} for i = 1, 40 do t[i] = put end
+        cache:transact(t)"),
+    ("copies within one value", Memory, "
+        local cache, row, t = require('store').get('app:cache'), {}, {}
+        row.a = 1 for i = 1, 40000 do t[i] = row end cache:set('k', t)"),
+    ("copies for a default", Memory, "
+        local cache, row, t = require('store').get('app:cache'), {}, {}
+        row.a = 1 for i = 1, 40000 do t[i] = row end cache:update('k', error, {default = t})"),
+    ("copies for the result", Memory, "
+        local cache, row, t = require('store').get('app:cache'), {}, {}
+        row.a = 1 for i = 1, 40000 do t[i] = row end return t"),
+    ("copies of keys", Memory, "
+        local cache, row, t = require('store').get('app:cache'), {}, {}
+        local key = ('k'):rep(1000) for i = 1, 30000 do t[i] = key end cache:delete_many(t)"),
+    ("results of get_many", Memory, "
+        local cache, row, t = require('store').get('app:cache'), {}, {}
+        cache:set('big', ('x'):rep(1e6)) for i = 1, 40 do t[i] = 'big' end cache:get_many(t)"),
+    ("nulls in JSON", Fails("too large"), "
+        local row, t = {}, {} for i = 1, 1000 do row[i], t[i] = json.null, row end json.encode(t)"),
     ("memory held by watches", Memory, "
         local cache, t = require('store').get('app:cache'), {}
         while true do t[#t + 1] = cache:watch() end"),

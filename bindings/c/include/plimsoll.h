@@ -429,6 +429,14 @@ struct plimsoll_error_t *plimsoll_update_write(const struct plimsoll_update_t *u
                                                const struct plimsoll_options_t *options,
                                                struct plimsoll_result_t **result);
 
+// Returns what an update should write, if the program's own types hold only a part of the `stored` JSON.
+//
+// `before` and `after` are the JSON of the program's object. Where they agree, the result is as `stored`.
+struct plimsoll_error_t *plimsoll_update_merge(const char *stored,
+                                               const char *before,
+                                               const char *after,
+                                               struct plimsoll_report_t **merged);
+
 // Starts a watch with the next change. Options: `prefix`, and `after` to start at a position.
 struct plimsoll_error_t *plimsoll_watch(const struct plimsoll_store_t *store,
                                         const struct plimsoll_options_t *options,

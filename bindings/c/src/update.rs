@@ -4,9 +4,12 @@ use std::mem::MaybeUninit;
 use std::sync::Arc;
 
 use plimsoll::entry::OperationResult;
+use plimsoll::json::payload;
 use plimsoll::store::{StoreHandle, Update, UpdateOptions};
+use plimsoll::value::merge_documents;
 use plimsoll_bindings::Owned;
 
+use crate::admin::plimsoll_report_t;
 use crate::call::Call;
 use crate::engine::Threads;
 use crate::error::plimsoll_error_t;
@@ -80,6 +83,26 @@ pub extern "C" fn plimsoll_update_write(
         {
             slot.fill(|arena| arena.result(&OperationResult::Put(entry)));
         }
+        Ok(())
+    })
+}
+
+/// Returns what an update should write, if the program's own types hold only a part of the `stored` JSON.
+///
+/// `before` and `after` are the JSON of the program's object. Where they agree, the result is as `stored`.
+#[unsafe(no_mangle)]
+pub extern "C" fn plimsoll_update_merge(
+    stored: Text,
+    before: Text,
+    after: Text,
+    merged: Option<&mut MaybeUninit<*mut plimsoll_report_t>>,
+) -> *mut plimsoll_error_t {
+    Call::Write.guard(|_| {
+        let slot = Slot::required(merged)?;
+        let (value, shape) =
+            merge_documents(&stored.document()?, Some(&before.document()?), &after.document()?);
+        let json = payload::encode_shaped(&value, &shape)?;
+        slot.fill(|arena| plimsoll_report_t { json: arena.text(json) });
         Ok(())
     })
 }

@@ -6,6 +6,7 @@ mod source;
 mod wake_up;
 mod warnings;
 mod watch;
+mod write_order;
 
 use std::mem;
 use std::time::Duration;
@@ -20,6 +21,7 @@ pub use source::{IGNORED_CONFIG, Source};
 pub use wake_up::WakeUp;
 pub use warnings::{Hook, set_hook};
 pub use watch::SharedWatch;
+pub use write_order::{Place, WriteOrder};
 
 // SAFETY: `sqlite_locks.c` defines this function, which any thread may call at any time.
 #[cfg(sqlite_locks)]

@@ -47,6 +47,13 @@ function cases.wait_does_not_yield_a_coroutine()
   equal(coroutine.wrap(function() engine.time.sleep(0.06) return "done" end)(), "done")
 end
 
+function cases.update_keeps_what_lua_cannot_see()
+  local program, document = os.getenv("PLIMSOLL"), '{"a":[],"b":null,"f":2.0,"n":%d}'
+  output_of(("'%s' set app:deployments k '%s' --json"):format(program, document:format(1)))
+  assert(open("app:deployments"):update("k", function(it) it.n = it.n + 1 return it end))
+  equal(output_of(("'%s' get app:deployments k --json"):format(program)), document:format(2) .. "\n")
+end
+
 function cases.constants_can_be_listed()
   local count = 0
   for _ in pairs(select(2, open()).store.backend) do count = count + 1 end

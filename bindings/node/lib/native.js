@@ -30,7 +30,7 @@
  *
  * @typedef {{ next(id: number): Wait, position(): string | null, close(): void }} Watch
  * @typedef {{ token(): number, isHeld(): boolean, release(id: number): void }} Lock
- * @typedef {{ read(id: number): Wait, write(id: number, payload: string): void, end(): void }} Update
+ * @typedef {{ read(id: number): Wait, write(id: number, payload: string, stored?: string): void, end(): void }} Update
  *
  * @typedef {{ VALUE_BYTES_MAX: number, VALUE_DEPTH_MAX: number, IGNORED_CONFIG: string }} Constants
  */

@@ -121,7 +121,7 @@ class Store {
           if (value === undefined) throw invalid("the function of the update has returned nothing; return the new value");
           const payload = encode(value);
           // Only `resolve` answers with an entry.
-          return send((id) => update.write(id, payload), (it) => (it === true ? [decode(payload)] : it && decodeEntry(it, payload)));
+          return send((id) => update.write(id, payload, seen?.value), (it) => (it === true ? [decode(payload)] : it && decodeEntry(it, payload)));
         });
         if (written) return written[0];
       }

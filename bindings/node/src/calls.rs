@@ -15,7 +15,7 @@ use napi::threadsafe_function::{ThreadsafeFunction, ThreadsafeFunctionCallMode};
 use napi_derive::napi;
 use plimsoll::error::{Error, ErrorKind, Result};
 use plimsoll::{Config, Plimsoll, store};
-use plimsoll_bindings::Engine;
+use plimsoll_bindings::{Engine, WriteOrder};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 
@@ -42,12 +42,13 @@ pub struct Link {
     is_closing: watch::Sender<bool>,
     /// True once the JavaScript thread has ended. Each held lock has a receiver.
     is_exiting: watch::Sender<bool>,
+    pub order: WriteOrder,
 }
 
 impl Link {
     pub fn new(callback: Callback) -> Arc<Self> {
-        let (is_closing, is_exiting) = Default::default();
-        Arc::new(Self { callback, engine: Mutex::new(None), is_closing, is_exiting })
+        let (is_closing, is_exiting, order) = Default::default();
+        Arc::new(Self { callback, engine: Mutex::new(None), is_closing, is_exiting, order })
     }
 
     pub fn call(self: &Arc<Self>, id: i64) -> Call {

@@ -17,6 +17,7 @@ use plimsoll::entry::{ListQuery, Operation, Shapes, Ttl, Version};
 use plimsoll::error::{Error, Outcome};
 use plimsoll::limits;
 use plimsoll::store::{self, LockOptions, StoreHandle, UpdateOptions, WatchQuery};
+use plimsoll::value::merge_documents;
 use plimsoll_bindings::{SharedWatch, Source, duration, set_hook};
 use serde_json::json;
 
@@ -158,7 +159,8 @@ impl Store {
     #[napi(catch_unwind)]
     pub fn write(&self, id: i64, write: Write) {
         let store = self.handle.clone();
-        self.link.call(id).run_json(async move {
+        let place = self.link.order.join(store.id(), [write.key.as_str()]);
+        self.link.call(id).run_json(place.run(async move {
             let mut shapes = Shapes::default();
             Ok(match write.into_operation(&mut shapes)? {
                 Operation::Put { key, value, options } => {
@@ -170,21 +172,22 @@ impl Store {
                 }
                 Operation::Check { .. } => return Err(Error::invalid("a check is no write")),
             })
-        });
+        }));
     }
 
     /// Answers with the results of a transaction.
     #[napi(catch_unwind)]
     pub fn transact(&self, id: i64, writes: Vec<Write>) {
         let store = self.handle.clone();
-        self.link.call(id).run_json(async move {
+        let place = self.link.order.join(store.id(), writes.iter().map(|it| it.key.as_str()));
+        self.link.call(id).run_json(place.run(async move {
             let mut shapes = Shapes::default();
             let operations = (1_usize..).zip(writes).map(|(index, write)| {
                 write.into_operation(&mut shapes).map_err(|error| error.with_detail("index", index))
             });
             let operations = operations.collect::<Result<Vec<_>, _>>()?;
             Ok(convert::results(&store.transact_shaped(&operations, &shapes).await?))
-        });
+        }));
     }
 
     /// Answers as the write would have, whose error has this `details.operation`.
@@ -212,14 +215,15 @@ impl Store {
     #[napi(catch_unwind)]
     pub fn write_many(&self, id: i64, keys: Vec<String>, payloads: Vec<String>, ttl: f64) {
         let store = self.handle.clone();
-        self.link.call(id).run_json(async move {
+        let place = self.link.order.join(store.id(), keys.iter().map(String::as_str));
+        self.link.call(id).run_json(place.run(async move {
             let items = keys.into_iter().enumerate().map(|(index, key)| {
                 let value = payloads.get(index).map(|it| convert::value(it)).transpose();
                 Ok((key, value.map_err(|error| error.with_detail("index", index + 1))?))
             });
             let items = items.collect::<Result<_, Error>>()?;
             Ok(store.write_many(items, Ttl::from_seconds(ttl)?).await?.into())
-        });
+        }));
     }
 
     /// Answers with an update, when it has its turn.
@@ -311,12 +315,17 @@ impl Update {
     }
 
     /// Answers with true if the payload is written, and false if the update has to read again.
+    ///
+    /// `stored` is the payload that the update has read, whose whole floats JavaScript takes for integers.
     #[napi(catch_unwind)]
-    pub fn write(&self, id: i64, payload: String) {
+    pub fn write(&self, id: i64, payload: String, stored: Option<String>) {
         let update = Arc::clone(&self.update);
         self.link.call(id).run_json(async move {
-            let (value, shape) = convert::value(&payload)?;
-            Ok(update.write(value, &shape).await?.is_some().into())
+            let mut new = convert::value(&payload)?;
+            if let Some(stored) = stored {
+                new = merge_documents(&convert::value(&stored)?, None, &new);
+            }
+            Ok(update.write(new.0, &new.1).await?.is_some().into())
         });
     }
 

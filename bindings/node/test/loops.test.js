@@ -1,6 +1,7 @@
 "use strict";
 
 const assert = require("node:assert/strict");
+const { execFileSync } = require("node:child_process");
 const { test } = require("node:test");
 const { openStore, run } = require("./support.js");
 
@@ -9,6 +10,15 @@ test("concurrent updates run their functions once each", async (t) => {
   let calls = 0;
   await Promise.all(Array.from({ length: 100 }, () => store.update("n", (n) => (calls++, n + 1), { default: 0 })));
   assert.deepEqual([await store.get("n"), calls], [100, 100]);
+});
+
+test("update keeps the whole floats that it does not change", async (t) => {
+  const { store } = await openStore(t, "app:deployments");
+  /** @type {(verb: string, ...rest: string[]) => string} */
+  const cli = (verb, ...rest) => String(execFileSync(String(process.env.PLIMSOLL), [verb, "app:deployments", "k", ...rest, "--json"]));
+  cli("set", '{"a":1.0,"b":[1,2.0,null],"c":null}');
+  await store.update("k", ({ a, b }) => ({ a, b: b.slice(1), n: 1 }));
+  assert.equal(cli("get").trim(), '{"a":1.0,"b":[2.0,null],"n":1}');
 });
 
 test("failed update writes nothing and frees its key", async (t) => {

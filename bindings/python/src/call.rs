@@ -19,6 +19,7 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use tokio::task::JoinHandle;
 
+use crate::daemon::protect_thread;
 use crate::results::{OrRaise, raise};
 
 /// Longest time for which a blocking call delays a signal handler, such as that of Ctrl-C.
@@ -72,6 +73,7 @@ impl Call {
         future: impl Future<Output = T> + Send + 'static,
         convert: impl FnOnce(Python<'_>, T) -> PyResult<Py<PyAny>> + Send + 'static,
     ) -> Self {
+        protect_thread();
         let work = async {
             let output = future.await;
             Box::new(move |py: Python<'_>| convert(py, output)) as Reply
@@ -260,6 +262,7 @@ impl Inbox {
 
     /// Waits without the GIL until there are tickets, and returns all of them.
     fn take(&self, py: Python<'_>) -> Vec<u64> {
+        protect_thread();
         let first = py.detach(|| lock(&self.receiver).recv());
         first.into_iter().chain(lock(&self.receiver).try_iter()).collect()
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use plimsoll::entry::{Change, Shapes};
 use plimsoll::error::{Error, Result};
 use plimsoll::store::{self, explorer::Explorer};
-use plimsoll_bindings::{Owned, SharedWatch, Source, duration};
+use plimsoll_bindings::{Owned, SharedWatch, Source, WriteOrder, duration};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use tokio::sync::oneshot;
@@ -42,7 +42,9 @@ impl Config {
         let config = self.0.clone();
         let (sender, receiver) = oneshot::channel();
         thread::Builder::new().name("plimsoll-open".into()).spawn(move || {
-            if let Err(Ok(unwanted)) = sender.send(plimsoll_bindings::open(config).map(Engine)) {
+            let opened =
+                plimsoll_bindings::open(config).map(|it| Engine(it, WriteOrder::default()));
+            if let Err(Ok(unwanted)) = sender.send(opened) {
                 _ = unwanted.close();
             }
         })?;
@@ -51,14 +53,14 @@ impl Config {
 }
 
 #[pyclass(frozen, module = "plimsoll._native")]
-pub struct Engine(plimsoll_bindings::Engine);
+pub struct Engine(plimsoll_bindings::Engine, WriteOrder);
 
 #[pymethods]
 impl Engine {
-    fn store(&self, id: String) -> PyResult<Call> {
-        let owner = self.0.clone();
+    fn store(&self, id: String, is_async: bool) -> PyResult<Call> {
+        let (owner, order) = (self.0.clone(), is_async.then(|| self.1.clone()));
         let open = |engine: plimsoll::Plimsoll| async move {
-            owner.adopt(engine.store(&id).await?).map(Store)
+            owner.adopt(engine.store(&id).await?).map(|store| Store(store, order))
         };
         Call::new(&self.0, open, plain)
     }

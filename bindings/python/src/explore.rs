@@ -58,7 +58,11 @@ impl Explorer {
             plimsoll::Actor::anonymous(),
             engine,
         );
-        engine.store(id).and_then(|store| self.owner.adopt(store)).map(Store).or_raise()
+        engine
+            .store(id)
+            .and_then(|store| self.owner.adopt(store))
+            .map(|store| Store(store, None))
+            .or_raise()
     }
 
     fn step(&self, label: Option<String>) -> PyResult<Call> {

@@ -7,6 +7,7 @@
 //! can't delay the renewal of a lock, and the interpreter can exit or fork at any time.
 
 mod call;
+mod daemon;
 mod engine;
 mod explore;
 mod intercept;

@@ -6,6 +6,7 @@ use plimsoll::limits::LOG_LINES_MAX;
 use pyo3::prelude::*;
 
 use crate::call::lock;
+use crate::daemon::protect_thread;
 
 /// Lines, each with true for an error.
 type Lines = Vec<(bool, String)>;
@@ -33,6 +34,7 @@ impl Log {
 
     /// Waits without the GIL until there is something to take.
     fn wait(&self, py: Python<'_>) {
+        protect_thread();
         py.detach(|| drop(self.0.1.wait_while(lock(&self.0.0), |lines| lines.is_empty())));
     }
 

@@ -12,6 +12,7 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::PyDict;
 
+use crate::daemon::protect_thread;
 use crate::value::to_python;
 
 /// Thread that closes the engines because the interpreter exits.
@@ -64,6 +65,7 @@ fn module<'a>(
 
 pub fn error(py: Python<'_>, error: &Error) -> PyResult<Py<PyAny>> {
     static ERRORS: PyOnceLock<Py<PyModule>> = PyOnceLock::new();
+    protect_thread();
     let details = PyDict::new(py);
     for (name, value) in error.details() {
         details.set_item(name, to_python(py, value, &Shape::Implied)?)?;
@@ -97,6 +99,7 @@ pub fn page(py: Python<'_>, read: &Read<Page>) -> PyResult<Py<PyAny>> {
 }
 
 pub fn change(py: Python<'_>, change: &Change, shapes: &Shapes) -> PyResult<Py<PyAny>> {
+    protect_thread();
     let events = change.events.iter().map(|event| {
         let new = event.entry.as_ref().map(|new| entry(py, new, shapes, None)).transpose()?;
         types(py)?.call_method1(py, "Event", (event.kind.as_str(), event.key.as_str(), new))
@@ -106,6 +109,7 @@ pub fn change(py: Python<'_>, change: &Change, shapes: &Shapes) -> PyResult<Py<P
 }
 
 pub fn info(py: Python<'_>, info: &Info) -> PyResult<Py<PyAny>> {
+    protect_thread();
     let capabilities = PyDict::new(py);
     for (name, is_supported) in info.capabilities() {
         capabilities.set_item(name, is_supported)?;

@@ -8,7 +8,7 @@ use plimsoll::entry::{
 use plimsoll::error::{Error, Outcome, Result};
 use plimsoll::store::{self, LockOptions, ResolvedWrite, StoreHandle, UpdateOptions, WatchQuery};
 use plimsoll::value::{Shape, Value};
-use plimsoll_bindings::{Owned, condition, duration};
+use plimsoll_bindings::{Owned, Place, WriteOrder, condition, duration};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
@@ -18,8 +18,16 @@ use crate::engine::{Lock, Lookahead, Watch};
 use crate::results::{self, OrRaise, raise};
 use crate::value::{Seconds, from_python, to_python};
 
+/// Store, and for asyncio the order of its engine's writes. A blocking call ends before the next one starts.
 #[pyclass(frozen, module = "plimsoll._native")]
-pub struct Store(pub Owned<StoreHandle>);
+pub struct Store(pub Owned<StoreHandle>, pub Option<WriteOrder>);
+
+impl Store {
+    fn place<'a>(&self, keys: impl IntoIterator<Item = &'a str>) -> PyResult<Place> {
+        let Some(order) = &self.1 else { return Ok(Place::default()) };
+        Ok(order.join(self.0.get().or_raise()?.0.id(), keys))
+    }
+}
 
 /// Shapes of a write whose outcome is unknown. Its exception keeps them for the result of `resolve`.
 #[pyclass(frozen, module = "plimsoll._native")]
@@ -84,8 +92,9 @@ impl Store {
         let key = unwritten(Key::new(key))?;
         let (value, shape) = unwritten(from_python(value))?;
         let options = unwritten(put_options(ttl, if_absent, if_version))?;
+        let place = self.place([key.as_str()])?;
         let put = |store: StoreHandle| async move {
-            let result = store.put_shaped(key.as_str(), value, &shape, options).await;
+            let result = place.run(store.put_shaped(key.as_str(), value, &shape, options)).await;
             let mut shapes = Shapes::default();
             shapes.insert(&key, shape);
             let reply =
@@ -97,7 +106,12 @@ impl Store {
 
     fn delete(&self, key: String, if_version: Option<&str>) -> PyResult<Call> {
         let version = unwritten(if_version.map(Version::parse).transpose())?;
-        Call::new(&self.0, |store| async move { store.delete(&key, version).await }, plain)
+        let place = self.place([key.as_str()])?;
+        Call::new(
+            &self.0,
+            |store| place.run(async move { store.delete(&key, version).await }),
+            plain,
+        )
     }
 
     fn transact(&self, steps: Vec<Step<'_>>) -> PyResult<Call> {
@@ -106,8 +120,9 @@ impl Store {
             operation(step, &mut shapes).map_err(|error| error.with_detail("index", index))
         });
         let operations: Vec<_> = unwritten(operations.collect())?;
+        let place = self.place(operations.iter().map(|it: &Operation| it.key().as_str()))?;
         let transact = |store: StoreHandle| async move {
-            let result = store.transact_shaped(&operations, &shapes).await;
+            let result = place.run(store.transact_shaped(&operations, &shapes)).await;
             (result.map(ResolvedWrite::Transacted), shapes)
         };
         Call::new(&self.0, transact, |py, (result, shapes)| written(py, result, shapes))
@@ -137,16 +152,22 @@ impl Store {
         items: Vec<(String, Bound<'_, PyAny>)>,
         ttl: Option<Seconds>,
     ) -> PyResult<Call> {
+        let place = self.place(items.iter().map(|(key, _)| key.as_str()))?;
         let items = (1_usize..).zip(items).map(|(index, (key, value))| {
             Ok((key, Some(from_python(&value).map_err(|error| error.with_detail("index", index))?)))
         });
         let (items, ttl) =
             (unwritten(items.collect())?, unwritten(put_options(ttl, false, None))?.ttl);
-        Call::new(&self.0, |store| async move { store.write_many(items, ttl).await }, plain)
+        Call::new(
+            &self.0,
+            |store| place.run(async move { store.write_many(items, ttl).await }),
+            plain,
+        )
     }
 
     fn delete_many(&self, keys: Vec<String>) -> PyResult<Call> {
-        Call::new(&self.0, |store| async move { store.delete_many(&keys).await }, plain)
+        let place = self.place(keys.iter().map(String::as_str))?;
+        Call::new(&self.0, |store| place.run(async move { store.delete_many(&keys).await }), plain)
     }
 
     fn update(

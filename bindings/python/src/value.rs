@@ -14,6 +14,7 @@ use pyo3::types::{
     PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple,
 };
 
+use crate::daemon::protect_thread;
 use crate::results::raise;
 
 /// Maximum number of characters of a location in an error message.
@@ -244,6 +245,7 @@ impl FromPyObject<'_, '_> for Seconds {
     type Error = PyErr;
 
     fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        protect_thread();
         let of_timedelta =
             |error| object.call_method0("total_seconds").map_err(|_| error)?.extract();
         object.extract().or_else(of_timedelta).map(Self)

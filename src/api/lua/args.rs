@@ -9,6 +9,7 @@ use mlua::{Either, LuaString, UserDataRef, Value as LuaValue};
 
 use super::call_error::CallError;
 use super::home::{Home, Owned};
+use super::memory::CallMemory;
 use super::value::{self, ReadLimits, type_of};
 use crate::core::types::entry::{Condition, Key, ListQuery, Operation, PutOptions, Ttl, Version};
 use crate::core::types::error::{Error, Result};
@@ -73,8 +74,11 @@ pub(super) fn string(name: &str, argument: &LuaValue) -> Result<String, CallErro
     }
 }
 
-pub(super) fn store_value(argument: &LuaValue) -> Result<Value, CallError> {
-    value::from_lua("value", argument, ReadLimits::FOR_STORE)
+pub(super) fn store_value(
+    argument: &LuaValue,
+    memory: &mut CallMemory<'_>,
+) -> Result<Value, CallError> {
+    value::from_lua("value", argument, ReadLimits::FOR_STORE, memory)
 }
 
 /// Parses a time to live in seconds. Nil and 0 mean that the entry does not expire.
@@ -131,7 +135,10 @@ pub(super) fn watch_query(argument: &LuaValue) -> Result<WatchQuery, CallError> 
 
 /// Parses the operations of `transact`. An error has the position of its operation, counted from 1,
 /// in `details.index`.
-pub(super) fn operations(argument: &LuaValue) -> Result<Vec<Operation>, CallError> {
+pub(super) fn operations(
+    argument: &LuaValue,
+    memory: &mut CallMemory<'_>,
+) -> Result<Vec<Operation>, CallError> {
     let LuaValue::Table(list) = argument else {
         let what = type_of(argument);
         return Err(Error::invalid(format!("the operations must be an array, not {what}")).into());
@@ -140,7 +147,7 @@ pub(super) fn operations(argument: &LuaValue) -> Result<Vec<Operation>, CallErro
     let mut operations = Vec::new();
     for index in 1..=length {
         let item: LuaValue = list.raw_get(index)?;
-        operations.push(operation(&item).map_err(|error| match error {
+        operations.push(operation(&item, memory).map_err(|error| match error {
             CallError::Failed(error) => CallError::Failed(at_operation(error, index)),
             CallError::Raised(error) => CallError::Raised(at_operation(error, index)),
             lua @ CallError::Lua(_) => lua,
@@ -261,7 +268,7 @@ pub(super) fn no_condition(surplus: &LuaValue) -> Result<(), CallError> {
     Ok(())
 }
 
-fn operation(item: &LuaValue) -> Result<Operation, CallError> {
+fn operation(item: &LuaValue, memory: &mut CallMemory<'_>) -> Result<Operation, CallError> {
     let LuaValue::Table(fields) = item else {
         let what = type_of(item);
         return Err(Error::invalid(format!("an operation must be a table, not {what}")).into());
@@ -277,11 +284,12 @@ fn operation(item: &LuaValue) -> Result<Operation, CallError> {
         }
     };
     let key = Key::new(&string("key", &fields.raw_get("key")?)?)?;
+    memory.add(size_of::<Operation>() + key.as_str().len())?;
     let options = WriteOptions::parse(item, allowed_fields)?;
     Ok(match &*kind {
         "put" => Operation::Put {
             key,
-            value: store_value(&fields.raw_get("value")?)?,
+            value: store_value(&fields.raw_get("value")?, memory)?,
             options: options.put_options()?,
         },
         "delete" => Operation::Delete { key, if_version: options.if_version },

@@ -11,6 +11,7 @@ use super::call::{CallResult, OnError, done, run_operation};
 use super::error_object::engine_error;
 use super::glue::FunctionFactory;
 use super::home::{Home, Owned};
+use super::memory::CallMemory;
 use super::value::{self, entry_to_lua};
 use super::{integers, memory, watch};
 use crate::core::types::entry::{Entry, OperationResult, Page, Read, Version};
@@ -115,7 +116,7 @@ fn set(
 ) -> CallResult {
     let (handle, home) = args::store_handle(&this)?;
     let key = args::string("key", &key)?;
-    let value = args::store_value(&value)?;
+    let value = args::store_value(&value, &mut CallMemory::new(lua))?;
     let ttl = args::ttl(&ttl)?;
     args::no_condition(&surplus)?;
     let operation = async move { handle.set(&key, value, ttl).await.map(|()| true) };
@@ -128,7 +129,7 @@ fn put(
 ) -> CallResult {
     let (handle, home) = args::store_handle(&this)?;
     let key = args::string("key", &key)?;
-    let value = args::store_value(&value)?;
+    let value = args::store_value(&value, &mut CallMemory::new(lua))?;
     let options = args::put_options(&options)?;
     run_operation(lua, home, async move { handle.put(&key, value, options).await }, entry_to_lua)
 }
@@ -142,7 +143,8 @@ fn delete(lua: &Lua, (this, key, options): (StoreArgument, LuaValue, LuaValue)) 
 
 fn list(lua: &Lua, (this, options): (StoreArgument, LuaValue)) -> CallResult {
     let (handle, home) = args::store_handle(&this)?;
-    let query = args::list_query(&options)?;
+    let mut query = args::list_query(&options)?;
+    query.memory_max = memory::page_bytes_max(lua);
     let operation = async move {
         let read = handle.read_page(&query).await?;
         read.found.items.iter().try_for_each(integers::check_entry)?;
@@ -157,7 +159,7 @@ fn info(lua: &Lua, this: StoreArgument) -> CallResult {
 
 fn transact(lua: &Lua, (this, operations): (StoreArgument, LuaValue)) -> CallResult {
     let (handle, home) = args::store_handle(&this)?;
-    let operations = args::operations(&operations)?;
+    let operations = args::operations(&operations, &mut CallMemory::new(lua))?;
     let operation = async move { handle.transact(&operations).await };
     run_operation(lua, home, operation, results_to_lua)
 }

@@ -5,11 +5,12 @@ local error, pcall, list = error, pcall, methods.list
 
 local function attempts(update, change)
   while true do
-    local value, err = read(update)
+    local record, err = read(update)
     if err then return nil, err end
-    value, err = change(value)
+    local value
+    value, err = change(record.value)
     if value == nil and err ~= nil then return nil, err end
-    value, err = write(update, value)
+    value, err = write(update, value, record)
     if err or value ~= nil then return value, err end
   end
 end

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use mlua::{IntoLua, Lua, Table, Value as LuaValue};
 
 use super::args::{self, OptionName, SelfArgument, StoreArgument};
@@ -9,17 +10,23 @@ use super::call::{CallResult, OnError, done, run_operation};
 use super::call_error::CallError;
 use super::glue::{CHUNK_NAME, FunctionFactory};
 use super::home::Owned;
-use super::{integers, memory, value};
+use super::memory::CallMemory;
+use super::{integers, memory, untouched, value};
 use crate::core::types::error::{Error, Result};
-use crate::core::types::value::{Encoded, Shape, Value};
+use crate::core::types::limits::VALUE_BYTES_MAX;
+use crate::core::types::value::{Encoded, Value};
 use crate::core::update::incremented;
-use crate::stores::store::{Update, UpdateOptions};
+use crate::stores::store::{StoreHandle, Update, UpdateOptions};
 
 /// An update, and its value for an absent key.
-type ScriptUpdate = Arc<(Update, Option<Value>)>;
+type ScriptUpdate = Arc<(Update, Option<Encoded>)>;
 
-/// Maximum size of the keys and values of one call on many keys. Their copies are outside a sandbox's limit.
+/// Maximum size of the keys and values of one call on many keys.
 const MANY_BYTES_MAX: usize = 64 << 20;
+/// Approximate memory of an item in bytes, without its key and value.
+const ITEM_BYTES: usize = 128;
+/// Maximum number of concurrent reads of `get_many`.
+const READS_MAX: usize = 64;
 
 pub(super) fn add_methods(
     lua: &Lua,
@@ -42,16 +49,19 @@ pub(super) fn add_methods(
 }
 
 fn update_options(
+    lua: &Lua,
     table: &LuaValue,
     takes_default: bool,
-) -> Result<(UpdateOptions, Option<Value>), CallError> {
+) -> Result<(UpdateOptions, Option<Encoded>), CallError> {
     let (mut ttl, mut initial_ttl, mut timeout, mut default) = (None, None, None, None);
     args::for_each_option(table, |name, value| {
         match name {
             "ttl" => ttl = Some(args::number(name, value)?),
             "initial_ttl" => initial_ttl = Some(args::number(name, value)?),
             "timeout" => timeout = Some(args::number(name, value)?),
-            "default" if takes_default => default = Some(args::store_value(value)?),
+            "default" if takes_default => {
+                default = Some(Encoded::new(&args::store_value(value, &mut CallMemory::new(lua))?)?)
+            }
             _ => return Ok(OptionName::Unknown),
         }
         Ok(OptionName::Known)
@@ -68,8 +78,8 @@ fn start(
     if !change.is_function() {
         return Err(args::wrong_type("the change", "a function", &change).into());
     }
-    let (options, default) = update_options(&options, true)?;
-    let bytes = size_of_item(&key, default.as_ref())?;
+    let (options, default) = update_options(lua, &options, true)?;
+    let bytes = ITEM_BYTES + key.len() + default.as_ref().map_or(0, Encoded::len);
     let operation = async move {
         Ok((owner.own(Arc::new((handle.start_update(&key, options).await?, default))), bytes))
     };
@@ -83,18 +93,24 @@ fn start(
 fn read(lua: &Lua, this: SelfArgument<ScriptUpdate>) -> CallResult {
     let (update, home) = args::self_argument(&this, "update")?;
     let operation = async move {
-        let found = update.0.read().await?.found;
-        found.iter().try_for_each(integers::check_entry)?;
-        Ok(found.map(|entry| entry.value).or_else(|| update.1.clone()))
+        let read = update.0.read().await?;
+        let Some(entry) = read.found else { return Ok(update.1.clone()) };
+        integers::check_entry(&entry)?;
+        Encoded::with_shape(&entry.value, read.shapes.get(&entry.key)).map(Some)
     };
-    run_operation(lua, home, operation, value_or_nil)
+    run_operation(lua, home, operation, untouched::record)
 }
 
-fn write(lua: &Lua, (this, value): (SelfArgument<ScriptUpdate>, LuaValue)) -> CallResult {
+fn write(
+    lua: &Lua,
+    (this, returned, record): (SelfArgument<ScriptUpdate>, LuaValue, Table),
+) -> CallResult {
     let (update, home) = args::self_argument(&this, "update")?;
-    let value = args::store_value(&value)?;
+    let mut memory = CallMemory::new(lua);
+    let new = args::store_value(&returned, &mut memory)?;
+    let (value, shape) = untouched::restore(&record, &returned, new, &mut memory)?;
     let operation =
-        async move { Ok(update.0.write(value, &Shape::Implied).await?.map(|entry| entry.value)) };
+        async move { Ok(update.0.write(value, &shape).await?.map(|entry| entry.value)) };
     run_operation(lua, home, operation, value_or_nil)
 }
 
@@ -115,7 +131,7 @@ fn increment(
     let key = args::string("key", &key)?;
     let step = if by.is_nil() { Some(1) } else { by.as_i64() };
     let step = step.ok_or_else(|| args::wrong_type("the step", "an integer", &by))?;
-    let (options, _) = update_options(&options, false)?;
+    let (options, _) = update_options(lua, &options, false)?;
     let operation = async move {
         // A Lua without integers must fail before the write if it would round the result.
         let add = |old: Option<Value>| {
@@ -129,22 +145,40 @@ fn increment(
 
 fn get_many(lua: &Lua, (this, keys): (StoreArgument, LuaValue)) -> CallResult {
     let (handle, home) = args::store_handle(&this)?;
-    let keys = key_array(&keys)?;
+    let keys = key_array(lua, &keys)?;
+    let limit = memory::limit(lua).unwrap_or(usize::MAX);
     let operation = async move {
         let (mut found, mut bytes) = (Vec::new(), 0);
-        for part in keys.chunks(64) {
-            for entry in handle.get_many(part).await?.into_iter().flatten() {
-                integers::check_entry(&entry)?;
-                count(&mut bytes, entry.key.as_str(), Some(&entry.value))?;
-                found.push((entry.key, entry.value));
+        for part in keys.chunks((limit / (2 * VALUE_BYTES_MAX)).clamp(1, READS_MAX)) {
+            let reads = Vec::from_iter(part.iter().map(|key| read_encoded(&handle, key)));
+            for (key, value) in part.iter().zip(join_all(reads).await) {
+                if let Some(value) = value? {
+                    count(&mut bytes, key.len() + value.len())?;
+                    found.push((key.clone(), value));
+                }
+            }
+            if bytes > limit {
+                // The conversion fails.
+                break;
             }
         }
-        Ok(found)
+        Ok((found, bytes))
     };
-    run_operation(lua, home, operation, |lua, found| {
-        lua.create_table_from(found.iter().map(|(key, it)| (key.as_str(), value::as_lua_value(it))))
-            .map(LuaValue::Table)
+    run_operation(lua, home, operation, |lua, (found, bytes)| {
+        CallMemory::new(lua).add(bytes)?;
+        let table = lua.create_table()?;
+        for (key, value) in found {
+            table.raw_set(key, value::as_lua_value(&value.decode()))?;
+        }
+        Ok(LuaValue::Table(table))
     })
+}
+
+/// Reads a value for `get_many`. It waits in its encoding, which takes a fraction of its memory.
+async fn read_encoded(handle: &StoreHandle, key: &str) -> Result<Option<Encoded>> {
+    let Some(entry) = handle.read(key).await?.found else { return Ok(None) };
+    integers::check_entry(&entry)?;
+    Encoded::new(&entry.value).map(Some)
 }
 
 fn set_many(lua: &Lua, (this, values, ttl): (StoreArgument, LuaValue, LuaValue)) -> CallResult {
@@ -152,10 +186,12 @@ fn set_many(lua: &Lua, (this, values, ttl): (StoreArgument, LuaValue, LuaValue))
     let table =
         values.as_table().ok_or_else(|| args::wrong_type("the values", "a table", &values))?;
     let (ttl, mut items, mut bytes) = (args::ttl(&ttl)?, Vec::new(), 0);
+    let mut memory = CallMemory::new(lua);
     for pair in table.pairs() {
         let (key, value) = pair?;
-        let (key, value) = (args::string("key", &key)?, args::store_value(&value)?);
-        count(&mut bytes, &key, Some(&value))?;
+        let (key, value) = (args::string("key", &key)?, args::store_value(&value, &mut memory)?);
+        memory.add(ITEM_BYTES + key.len())?;
+        count(&mut bytes, key.len() + Encoded::new(&value)?.len())?;
         items.push((key, value));
     }
     // A table has no order, but `details.written` needs one.
@@ -167,32 +203,29 @@ fn set_many(lua: &Lua, (this, values, ttl): (StoreArgument, LuaValue, LuaValue))
 
 fn delete_many(lua: &Lua, (this, keys): (StoreArgument, LuaValue)) -> CallResult {
     let (handle, home) = args::store_handle(&this)?;
-    let keys = key_array(&keys)?;
+    let keys = key_array(lua, &keys)?;
     run_operation(lua, home, async move { handle.delete_many(&keys).await }, |lua, count| {
         count.into_lua(lua)
     })
 }
 
-fn key_array(argument: &LuaValue) -> Result<Vec<String>, CallError> {
+fn key_array(lua: &Lua, argument: &LuaValue) -> Result<Vec<String>, CallError> {
     let array =
         argument.as_table().filter(|it| it.pairs::<LuaValue, LuaValue>().count() == it.raw_len());
     let array = array.ok_or_else(|| args::wrong_type("the keys", "an array", argument))?;
-    let mut bytes = 0;
+    let (mut bytes, mut memory) = (0, CallMemory::new(lua));
     let key_at = |index| {
         let key = args::string("key", &array.raw_get(index)?)?;
-        count(&mut bytes, &key, None)?;
+        memory.add(ITEM_BYTES + key.len())?;
+        count(&mut bytes, key.len())?;
         Ok(key)
     };
     (1..=array.raw_len()).map(key_at).collect()
 }
 
-/// Returns the approximate Rust memory of an item in bytes.
-fn size_of_item(key: &str, value: Option<&Value>) -> Result<usize> {
-    Ok(128 + key.len() + value.map(Encoded::new).transpose()?.map_or(0, |it| it.len()))
-}
-
-fn count(bytes: &mut usize, key: &str, value: Option<&Value>) -> Result<()> {
-    *bytes += size_of_item(key, value)?;
+/// Adds an item, given the size of its key and its encoded value, to the `bytes` of a call.
+fn count(bytes: &mut usize, size: usize) -> Result<()> {
+    *bytes += ITEM_BYTES + size;
     if *bytes > MANY_BYTES_MAX {
         let message = format!(
             "the keys and values take more than {MANY_BYTES_MAX} bytes; make several calls"

@@ -6,22 +6,76 @@
 //! such object carries *ballast*: a Lua string as large as the object's Rust memory. The ballast
 //! counts towards the limit, drives the garbage collector, and is freed with the object.
 //!
-//! Memory that is held during a single call is not counted, such as copies of arguments and results
-//! or the tree of a JSON text. Each of these has its own limit.
+//! A script makes one call at a time. The copies of that call's arguments and results must fit into
+//! what Lua has left of the limit ([`CallMemory`]). A page, the unread changes of all watches, and a
+//! JSON text each get a fixed part of the limit instead.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicIsize;
 
 use mlua::{AnyUserData, Lua};
 
 /// Memory limit of a Lua state.
-#[derive(Clone, Copy)]
 struct MemoryLimit {
     bytes: usize,
+    /// Bytes that are left for the unread changes of watches.
+    watch_room: Arc<AtomicIsize>,
+}
+
+/// Memory that Rust holds during one call of a script.
+pub(super) struct CallMemory<'a> {
+    lua: &'a Lua,
+    bytes: usize,
+    /// What Lua had left at the last look, in bytes.
+    room: usize,
+}
+
+impl<'a> CallMemory<'a> {
+    pub(super) const fn new(lua: &'a Lua) -> Self {
+        Self { lua, bytes: 0, room: 0 }
+    }
+
+    /// Counts further bytes. Beyond the limit, it fails like an allocation of Lua.
+    pub(super) fn add(&mut self, bytes: usize) -> mlua::Result<()> {
+        let left =
+            |lua: &Lua| limit(lua).map_or(usize::MAX, |it| it.saturating_sub(lua.used_memory()));
+        self.bytes = self.bytes.saturating_add(bytes);
+        if self.bytes > self.room {
+            self.room = left(self.lua);
+        }
+        if self.bytes > self.room {
+            // An object with a finalizer, and so its ballast, goes only in the second cycle.
+            self.lua.gc_collect()?;
+            self.lua.gc_collect()?;
+            self.room = left(self.lua);
+        }
+        if self.bytes > self.room {
+            return Err(mlua::Error::MemoryError(NOT_ENOUGH_MEMORY.to_owned()));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the memory limit of a Lua state in bytes.
+pub(super) fn limit(lua: &Lua) -> Option<usize> {
+    lua.app_data_ref::<MemoryLimit>().map(|limit| limit.bytes)
+}
+
+/// Returns the memory at which a page of `list` ends, in bytes.
+pub(super) fn page_bytes_max(lua: &Lua) -> Option<usize> {
+    limit(lua).map(|bytes| bytes / READ_AHEAD_DIVISOR)
+}
+
+pub(super) fn watch_room(lua: &Lua) -> Option<Arc<AtomicIsize>> {
+    lua.app_data_ref::<MemoryLimit>().map(|limit| Arc::clone(&limit.watch_room))
 }
 
 /// Sets the memory limit of a Lua state in bytes. The limit also covers the memory that Rust
 /// allocates for error objects, handles and watches created afterwards.
 #[cfg(feature = "lua")]
 pub(super) fn set_limit(lua: &Lua, bytes: usize) -> mlua::Result<()> {
-    lua.set_app_data(MemoryLimit { bytes });
+    let watch_room = Arc::new((bytes / READ_AHEAD_DIVISOR).cast_signed().into());
+    lua.set_app_data(MemoryLimit { bytes, watch_room });
     lua.set_memory_limit(bytes)?;
     Ok(())
 }
@@ -72,7 +126,6 @@ pub(super) fn is_mlua_memory_error(error: &mlua::Error) -> bool {
 }
 
 /// Lua's error message when it is out of memory.
-#[cfg(feature = "lua")]
 pub(super) const NOT_ENOUGH_MEMORY: &str = "not enough memory";
 
 /// Slot of a Lua userdata for the filler string that represents its Rust memory. Error objects use
@@ -81,3 +134,6 @@ const BALLAST_SLOT: usize = 3;
 
 /// Bytes of memory that one byte of JSON text can take after parsing, in the worst case.
 const MEMORY_PER_JSON_BYTE: usize = 32;
+
+/// A page takes up to this part of the limit, and so do the unread changes of all watches.
+const READ_AHEAD_DIVISOR: usize = 4;

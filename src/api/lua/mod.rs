@@ -92,6 +92,7 @@ mod source;
 mod stack;
 mod store;
 mod time;
+mod untouched;
 mod value;
 mod watch;
 

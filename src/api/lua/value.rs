@@ -12,9 +12,10 @@ use std::fmt::Write;
 use mlua::{Either, IntoLua, Lua, Table as LuaTable, Value as LuaValue};
 
 use super::call_error::CallError;
+use super::memory::CallMemory;
 use crate::core::types::entry::Entry;
 use crate::core::types::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
-use crate::core::types::value::{ConversionError, Table, TableKey, Value};
+use crate::core::types::value::{ConversionError, Table, TableKey, Value, footprint};
 
 // Smallest encoded size of each type in bytes, including the tag. A string or table adds its content.
 const BOOLEAN_BYTES: usize = 1;
@@ -49,8 +50,13 @@ pub(super) fn from_lua(
     name: &str,
     value: &LuaValue,
     limits: ReadLimits,
+    memory: &mut CallMemory<'_>,
 ) -> Result<Value, CallError> {
-    LuaReader::new(limits).read_value(value).map_err(|error| error.into_call_error(name))
+    let mut reader = LuaReader::new(limits);
+    let value = reader.read_value(value, memory).map_err(|error| error.into_call_error(name))?;
+    // The encoded size stands for the strings.
+    memory.add(reader.bytes)?;
+    Ok(value)
 }
 
 /// Borrows a value in a form that mlua can copy into Lua.
@@ -115,7 +121,7 @@ fn table_to_lua(lua: &Lua, table: &Table) -> mlua::Result<LuaTable> {
 }
 
 /// Borrows a table key in a form that mlua can copy into Lua.
-fn as_lua_key(key: &TableKey) -> impl IntoLua {
+pub(super) fn as_lua_key(key: &TableKey) -> impl IntoLua {
     match key {
         TableKey::String(bytes) if let Ok(text) = std::str::from_utf8(bytes) => Either::Left(text),
         key => Either::Right(KeyRef(key)),
@@ -208,9 +214,13 @@ impl LuaReader {
         Self { limits, bytes: 0, ancestors: Vec::new() }
     }
 
-    fn read_value(&mut self, value: &LuaValue) -> Result<Value, ValueError> {
+    fn read_value(
+        &mut self,
+        value: &LuaValue,
+        memory: &mut CallMemory<'_>,
+    ) -> Result<Value, ValueError> {
         match value {
-            LuaValue::Table(table) => self.read_table(table),
+            LuaValue::Table(table) => self.read_table(table, memory),
             value => self.read_scalar(value),
         }
     }
@@ -261,27 +271,37 @@ impl LuaReader {
         self.ancestors.pop();
     }
 
-    fn read_table(&mut self, source: &LuaTable) -> Result<Value, ValueError> {
+    fn read_table(
+        &mut self,
+        source: &LuaTable,
+        memory: &mut CallMemory<'_>,
+    ) -> Result<Value, ValueError> {
         self.enter_table(source)?;
-        let mut table = Table::new();
+        let (mut table, mut counted) = (Table::new(), 0);
         let mut keys_of_tables = Vec::new();
         for_each_member(source, |key, value| {
             let key = self.read_key(&key)?;
             match value {
-                LuaValue::Table(_) => keys_of_tables.push(key),
+                LuaValue::Table(_) => {
+                    keys_of_tables.push(key.clone());
+                    table.insert(key, Table::new());
+                }
                 value => {
                     let value = self.read_scalar(&value).map_err(|error| error.at(&key))?;
                     table.insert(key, value);
                 }
             }
-            Ok(())
+            let growth = footprint::of_slots(&table).saturating_sub(counted);
+            counted += growth;
+            memory.add(growth).map_err(ValueError::Lua)
         })?;
 
         // Inner tables are copied after the Lua call that iterates has ended, because nested calls
         // would use up Lua's stack.
         for key in keys_of_tables {
-            let value =
-                self.read_value(&member_of(source, &key)?).map_err(|error| error.at(&key))?;
+            let value = self
+                .read_value(&member_of(source, &key)?, memory)
+                .map_err(|error| error.at(&key))?;
             table.insert(key, value);
         }
 
@@ -304,7 +324,7 @@ impl LuaReader {
     }
 
     /// Adds bytes to the size of the copy. Returns an error if the size exceeds the limit.
-    fn count_bytes(&mut self, bytes: usize) -> Result<(), ValueError> {
+    pub(super) fn count_bytes(&mut self, bytes: usize) -> Result<(), ValueError> {
         self.bytes += bytes;
         if self.bytes > self.limits.bytes_max {
             let limit = self.limits.bytes_max;

@@ -124,8 +124,14 @@ pub(super) fn create_watch_method(
 fn open(lua: &Lua, (this, options): (StoreArgument, LuaValue)) -> CallResult {
     let (handle, home) = args::store_handle(&this)?;
     let query = args::watch_query(&options)?;
-    let owner = home.clone();
-    let operation = async move { Ok(owner.own(Stream::new(handle.watch(&query).await?))) };
+    let (owner, room) = (home.clone(), memory::watch_room(lua));
+    let operation = async move {
+        let mut watch = handle.watch(&query).await?;
+        if let Some(room) = room {
+            watch.share_memory(room);
+        }
+        Ok(owner.own(Stream::new(watch)))
+    };
     run_operation(lua, home, operation, |lua, stream| {
         let userdata = lua.create_any_userdata(stream)?;
         memory::count_towards_limit(lua, &userdata, WATCH_BYTES)?;

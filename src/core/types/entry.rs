@@ -407,13 +407,15 @@ pub struct ListQuery {
     pub after: Vec<u8>,
     /// Maximum number of items, from 1 to [`PAGE_ITEMS_MAX`].
     limit: usize,
+    /// Memory of the decoded entries at which the page ends, in bytes. It applies only within this process.
+    pub(crate) memory_max: Option<usize>,
 }
 
 impl ListQuery {
     /// Creates a query for the first page of all keys, with the default limit.
     #[must_use]
     pub const fn new() -> Self {
-        Self { prefix: Vec::new(), after: Vec::new(), limit: PAGE_ITEMS_DEFAULT }
+        Self { prefix: Vec::new(), after: Vec::new(), limit: PAGE_ITEMS_DEFAULT, memory_max: None }
     }
 
     /// Restricts the query to keys with a prefix. The prefix has no wildcards.

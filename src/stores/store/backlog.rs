@@ -4,12 +4,14 @@
 //! quiet watch out of that history while its reader does other work.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicIsize, Ordering};
 
 use super::watch_cursor::missed_changes_error;
 use crate::core::types::entry::{Change, Shapes, Version};
 use crate::core::types::error::Result;
 use crate::core::types::limits::reaches;
-use crate::core::types::value::{Encoded, Value};
+use crate::core::types::value::{Encoded, Value, footprint};
 
 /// Memory from which on a backlog takes no further change, in bytes.
 const BACKLOG_BYTES_MAX: usize = 256 << 10;
@@ -25,6 +27,21 @@ pub(super) struct Backlog {
     delivered: Option<Version>,
     /// Shapes of the last change that the reader has got.
     pub shapes: Shapes,
+    /// Bytes that are left for this backlog and the others of a script with a memory limit.
+    pub shared_room: Option<Arc<AtomicIsize>>,
+}
+
+/// Bytes that a change takes from a shared room until it is dropped.
+struct Share(Arc<AtomicIsize>, isize);
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.0.fetch_add(self.1, Ordering::Relaxed);
+    }
+}
+
+pub(super) fn is_used_up(shared_room: Option<&Arc<AtomicIsize>>) -> bool {
+    shared_room.is_some_and(|room| room.load(Ordering::Relaxed) <= 0)
 }
 
 struct Item {
@@ -32,6 +49,7 @@ struct Item {
     change: Result<Change>,
     shapes: Shapes,
     bytes: usize,
+    _share: Option<Share>,
 }
 
 impl Backlog {
@@ -41,12 +59,16 @@ impl Backlog {
 
     /// Returns true once after the backlog has filled up. The reader then asks the source for one more
     /// change, to learn at once whether the watch has fallen out of the history meanwhile.
-    pub const fn take_overflow(&mut self) -> bool {
-        std::mem::replace(&mut self.has_filled_up, false)
+    pub fn take_overflow(&mut self) -> bool {
+        std::mem::replace(&mut self.has_filled_up, false) && !is_used_up(self.shared_room.as_ref())
     }
 
     pub fn has_room(&self) -> bool {
-        !reaches!(self.bytes, BACKLOG_BYTES_MAX)
+        !self.is_full() && !is_used_up(self.shared_room.as_ref())
+    }
+
+    fn is_full(&self) -> bool {
+        reaches!(self.bytes, BACKLOG_BYTES_MAX)
     }
 
     /// Adds a change, or the error that ends the watch and fills the backlog.
@@ -57,22 +79,38 @@ impl Backlog {
         shapes: Shapes,
     ) {
         let reason = change.as_ref().err().and_then(|error| error.detail("reason")?.as_str());
-        if reason == Some("compacted") && !self.has_room() {
+        if reason == Some("compacted") && self.is_full() {
             self.items.truncate(1);
             self.items[0].change = Err(missed_changes_error(self.delivered));
             return;
         }
-        let bytes = change.as_ref().map_or(BACKLOG_BYTES_MAX, |change| {
-            let values =
-                change.events.iter().flat_map(|event| &event.entry).map(|it| memory_of(&it.value));
-            let keys =
-                change.events.iter().map(|event| size_of_val(event) + event.key.as_str().len());
-            size_of::<Item>() + values.chain(keys).sum::<usize>()
+        let size_by = |measure: fn(&Value) -> usize| {
+            change.as_ref().ok().map(|change| {
+                let values = change
+                    .events
+                    .iter()
+                    .flat_map(|event| &event.entry)
+                    .map(|it| measure(&it.value));
+                let keys =
+                    change.events.iter().map(|event| size_of_val(event) + event.key.as_str().len());
+                size_of::<Item>() + values.chain(keys).sum::<usize>()
+            })
+        };
+        let bytes = size_by(memory_of).unwrap_or(BACKLOG_BYTES_MAX);
+        let share = self.shared_room.clone().map(|room| {
+            let bytes = size_by(footprint::of_value).unwrap_or(0).cast_signed();
+            room.fetch_sub(bytes, Ordering::Relaxed);
+            Share(room, bytes)
         });
-        let had_room = self.has_room();
+        let shapes = self.wanted(shapes);
+        let had_room = !self.is_full();
         self.bytes += bytes;
-        self.has_filled_up = had_room && !self.has_room() && change.is_ok();
-        self.items.push_back(Item { position_before, change, shapes, bytes });
+        self.has_filled_up = had_room && self.is_full() && change.is_ok();
+        self.items.push_back(Item { position_before, change, shapes, bytes, _share: share });
+    }
+
+    fn wanted(&self, shapes: Shapes) -> Shapes {
+        if self.shared_room.is_some() { Shapes::default() } else { shapes }
     }
 
     pub fn pop(&mut self) -> Option<Result<Change>> {
@@ -83,6 +121,7 @@ impl Backlog {
 
     /// Records what the reader gets.
     pub fn deliver(&mut self, change: Result<Change>, shapes: Shapes) -> Result<Change> {
+        let shapes = self.wanted(shapes);
         change.inspect(|change| (self.delivered, self.shapes) = (Some(change.revision), shapes))
     }
 

@@ -76,7 +76,7 @@ impl CrdtStore {
     async fn fetch_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
         let rights = rights.clone();
         let filter = rights.are_restricted().then_some(move |key: &str| rights.may_read(key));
-        Ok(to_page(self.replicas.page(query, filter, TIMEOUT).await?))
+        Ok(to_page(query, self.replicas.page(query, filter, TIMEOUT).await?))
     }
 }
 
@@ -144,7 +144,7 @@ pub(super) fn replica_value_to_entry(key: Key, stored: &VisibleValue) -> (Entry,
     (Entry { key, value, version, expires_at: stored.deadline }, stored.value.shape())
 }
 
-pub(super) fn to_page(page: KeyPage<VisibleValue>) -> Read<Page> {
+pub(super) fn to_page(query: &ListQuery, page: KeyPage<VisibleValue>) -> Read<Page> {
     let entries = page.items.iter().map(|(key, it)| replica_value_to_entry(key.to_key(), it));
-    page_from(entries, page.has_more, None)
+    page_from(query, entries, page.has_more, None)
 }

@@ -7,7 +7,7 @@
 //! ([`MemoryOptions::cleanup_interval`]), by the next write of the same key, and by a write that
 //! finds the store full.
 
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicIsize, AtomicU64, Ordering};
 use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
 };
@@ -477,6 +477,10 @@ impl ChangeSource for MemoryChangeSource {
 
     fn shapes(&self) -> Shapes {
         lock(&self.feed).backlog.shapes.clone()
+    }
+
+    fn share_memory(&mut self, room: Arc<AtomicIsize>) {
+        lock(&self.feed).backlog.shared_room = Some(room);
     }
 }
 

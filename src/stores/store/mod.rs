@@ -217,7 +217,7 @@ pub trait Store: Send + Sync {
         options: PutOptions,
     ) -> Result<Entry> {
         if shape.checked(&value)? != Shape::Implied {
-            return Err(unsupported(self.info().backend, "nulls, empty lists or marked bytes"));
+            return Err(no_shapes_error(self.info().backend));
         }
         self.put(key, value, options).await
     }
@@ -234,7 +234,7 @@ pub trait Store: Send + Sync {
         shapes: &Shapes,
     ) -> Result<Vec<OperationResult>> {
         if !shapes.is_empty() {
-            return Err(unsupported(self.info().backend, "nulls, empty lists or marked bytes"));
+            return Err(no_shapes_error(self.info().backend));
         }
         match stamp {
             Some(stamp) => self.transact_once(stamp, operations).await,
@@ -249,4 +249,11 @@ pub trait Store: Send + Sync {
 /// Returns the error for a feature that a kind of store does not have.
 fn unsupported(backend: Backend, feature: &str) -> Error {
     Error::invalid(format!("store.{backend} has no {feature}"))
+}
+
+/// Reason in the error of a store that keeps no shapes.
+const NO_SHAPES: &str = "no_shapes";
+
+fn no_shapes_error(backend: Backend) -> Error {
+    unsupported(backend, "nulls, empty lists or marked bytes").with_detail("reason", NO_SHAPES)
 }

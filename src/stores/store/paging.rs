@@ -2,22 +2,29 @@
 
 #[cfg(feature = "node")]
 use crate::core::policy::Rights;
-#[cfg(feature = "node")]
-use crate::core::types::entry::ListQuery;
-use crate::core::types::entry::{Entry, Page, Read, Version};
+use crate::core::types::entry::{Entry, ListQuery, Page, Read, Version};
 #[cfg(feature = "node")]
 use crate::core::types::error::Result;
 use crate::core::types::value::Shape;
+use crate::core::types::value::footprint::PageRoom;
 
 /// Creates one page of a key listing. The last key becomes the cursor for fetching the next page.
 pub(super) fn page_from(
-    entries: impl ExactSizeIterator<Item = (Entry, Shape)>,
+    query: &ListQuery,
+    mut entries: impl ExactSizeIterator<Item = (Entry, Shape)>,
     has_more: bool,
     position: Option<Version>,
 ) -> Read<Page> {
     let page = Page { items: Vec::with_capacity(entries.len()), cursor: String::new(), has_more };
     let mut read = Read { position, ..Read::new(page) };
-    entries.for_each(|(entry, shape)| read.push(entry, shape));
+    let mut room = PageRoom::of(query);
+    while !room.is_used_up()
+        && let Some(item) = entries.next()
+    {
+        room.take(&item);
+        read.push(item.0, item.1);
+    }
+    read.found.has_more |= entries.len() > 0;
     read
 }
 
@@ -40,7 +47,7 @@ pub(super) async fn list_remotely<P: Future<Output = Result<Read<Page>>>>(
 
     // Filtering can leave a page short, so we keep fetching. We stop once we have more readable
     // entries than the limit, since an extra entry proves that the caller has another page to get.
-    let limit = query.items_max();
+    let (mut limit, mut room) = (query.items_max(), PageRoom::of(&query));
     let mut readable = Vec::new();
     let mut first_position = None;
     while readable.len() <= limit {
@@ -49,7 +56,12 @@ pub(super) async fn list_remotely<P: Future<Output = Result<Read<Page>>>>(
         let is_last_page = !page.has_more || page.items.is_empty();
         for entry in page.items.into_iter().filter(|entry| rights.may_read(entry.key.as_str())) {
             let shape = shapes.get(&entry.key).clone();
-            readable.push((entry, shape));
+            let item = (entry, shape);
+            room.take(&item);
+            readable.push(item);
+            if room.is_used_up() {
+                limit = limit.min(readable.len());
+            }
         }
         if is_last_page {
             break;
@@ -61,5 +73,5 @@ pub(super) async fn list_remotely<P: Future<Output = Result<Read<Page>>>>(
 
     let has_more_readable = readable.len() > limit;
     readable.truncate(limit);
-    Ok(page_from(readable.into_iter(), has_more_readable, first_position.flatten()))
+    Ok(page_from(&query, readable.into_iter(), has_more_readable, first_position.flatten()))
 }

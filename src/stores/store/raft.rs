@@ -113,7 +113,7 @@ impl RaftStore {
     /// permissions.
     async fn fetch_remote_page(&self, client: &Client, query: ListQuery) -> Result<Read<Page>> {
         let (page, position) = client.page_with_position(&self.keyspace, &query, TIMEOUT).await?;
-        Ok(to_page(&page, position))
+        Ok(to_page(&query, &page, position))
     }
 
     /// Starts a stream of changes that advances only while it is read.
@@ -459,7 +459,7 @@ fn to_read(key: &Key, record: Option<&Record>, position: Option<Version>) -> Rea
     Read::of_entry(entry, position)
 }
 
-fn to_page(page: &MachinePage, position: Option<Version>) -> Read<Page> {
+fn to_page(query: &ListQuery, page: &MachinePage, position: Option<Version>) -> Read<Page> {
     let entries = page.items.iter().map(|(key, it)| record_to_entry(key.to_key(), it));
-    page_from(entries, page.has_more, position)
+    page_from(query, entries, page.has_more, position)
 }

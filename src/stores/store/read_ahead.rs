@@ -4,14 +4,15 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::AtomicIsize;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio::task::JoinHandle;
 
-use super::backlog::Backlog;
+use super::backlog::{Backlog, is_used_up};
 use super::watch::{ChangeSource, NextChange};
 use crate::core::types::entry::{Shapes, Version};
 
@@ -30,6 +31,8 @@ struct Shared {
     /// Future that has locked the feed and fills its backlog.
     filling: Mutex<Option<Pin<Box<dyn Future<Output = ()> + Send>>>>,
     released: Notify,
+    /// The shared room of the backlog, which other watches can use up while this one waits.
+    room: OnceLock<Arc<AtomicIsize>>,
 }
 
 struct Feed {
@@ -43,7 +46,12 @@ struct Turn<'a>(Option<OwnedMutexGuard<Feed>>, &'a Notify);
 impl ReadAhead {
     pub fn start(source: Box<dyn ChangeSource>, after: Option<Version>) -> Self {
         let feed = Arc::new(Feed { source, backlog: Backlog::after(after) }.into());
-        let shared = Arc::new(Shared { feed, filling: Mutex::default(), released: Notify::new() });
+        let shared = Arc::new(Shared {
+            feed,
+            filling: Mutex::default(),
+            released: Notify::new(),
+            room: OnceLock::new(),
+        });
         Self { task: tokio::spawn(Arc::clone(&shared).run()), shared, shapes: Shapes::default() }
     }
 }
@@ -53,6 +61,9 @@ impl Shared {
         loop {
             tokio::time::sleep(PAUSE).await;
             let filling = poll_fn(|context| {
+                if is_used_up(self.room.get()) {
+                    return Poll::Pending;
+                }
                 let mut filling = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
                 if let Ok(feed) = Arc::clone(&self.feed).try_lock_owned() {
                     *filling = Some(Box::pin(fill(feed)));
@@ -115,6 +126,13 @@ impl ChangeSource for ReadAhead {
 
     fn shapes(&self) -> Shapes {
         self.shapes.clone()
+    }
+
+    fn share_memory(&mut self, room: Arc<AtomicIsize>) {
+        _ = self.shared.room.set(Arc::clone(&room));
+        if let Some(feed) = &mut self.shared.take_turn().0 {
+            feed.backlog.shared_room = Some(room);
+        }
     }
 }
 

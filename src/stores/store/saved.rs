@@ -76,15 +76,15 @@ async fn list_readable_in_replica(
 ) -> Result<Read<Page>> {
     // Scanning a large replica would stall other async tasks, so the scan runs on a thread for
     // blocking work, with its own copies of the arguments.
-    let query = query.clone();
+    let own_query = query.clone();
     let rights = rights.clone();
     let scan = move || {
-        let page_query = PageQuery { keyspace: keyspace.as_str(), query: &query };
+        let page_query = PageQuery { keyspace: keyspace.as_str(), query: &own_query };
         replica.page(page_query, now, |key| rights.may_read(key)).map_err(rejection_error)
     };
     let scan_result = list_on_blocking_thread(scan).await?; // Fails if the thread fails.
     let stored_page = scan_result?; // Fails if the replica rejects the read.
 
     // Decode the stored values into entries for the caller.
-    Ok(crdt::to_page(stored_page))
+    Ok(crdt::to_page(query, stored_page))
 }

@@ -172,14 +172,14 @@ pub(super) async fn list_readable(
     let may_be_slow = rights.are_restricted() && machine.len() > QUICK_SCAN_ENTRIES_MAX;
 
     // The scan may run on another thread, so it needs its own copies.
-    let (keyspace, query, rights) = (keyspace.clone(), query.clone(), rights.clone());
+    let (keyspace, own_query, rights) = (keyspace.clone(), query.clone(), rights.clone());
     let scan = move || {
-        let page_query = PageQuery { keyspace: keyspace.as_str(), query: &query };
+        let page_query = PageQuery { keyspace: keyspace.as_str(), query: &own_query };
         machine.unpack_page(page_query, now, |key| rights.may_read(key))
     };
     let page = if may_be_slow { list_on_blocking_thread(scan).await? } else { scan() };
     let entries = page.items.into_iter().map(|(key, unpacked)| to_entry(key, unpacked));
-    Ok(page_from(entries, page.has_more, position))
+    Ok(page_from(query, entries, page.has_more, position))
 }
 
 /// Runs a slow listing on a thread for blocking work, or directly if there is no tokio runtime.

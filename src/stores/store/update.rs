@@ -6,12 +6,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::update_turns::Turn;
-use super::{Backend, RawWallClock, ResolvedWrite, StoreHandle};
+use super::{Backend, NO_SHAPES, RawWallClock, ResolvedWrite, StoreHandle};
 use crate::core::types::clock::{Clock as _, UnixMillis};
 use crate::core::types::entry::{Entry, Key, PutOptions, Read, Ttl};
 use crate::core::types::error::{Error, Outcome, Result};
 use crate::core::types::limits::TTL_MS_MAX;
-use crate::core::types::value::{Shape, Value};
+use crate::core::types::value::merge::{Document, Part, Sight};
+use crate::core::types::value::{Encoded, Shape, Value};
 use crate::core::update::{self, Expiry, Next, PAUSE_MS_MAX};
 
 /// A browser has neither tokio's timers nor the system's clock.
@@ -81,7 +82,7 @@ impl StoreHandle {
     /// Replaces the value of a key by a function of it, exactly once, and returns the new entry.
     ///
     /// `change` gets None for an absent key. It runs again if someone else has written the key meanwhile.
-    /// The entry keeps its deadline. Like [`put`](Self::put), the call writes a value without a shape.
+    /// The entry keeps its deadline. The parts that `change` leaves alone keep their [`Shape`].
     ///
     /// ```
     /// # use plimsoll::store::{MemoryOptions, MemoryStore, StoreHandle};
@@ -103,11 +104,32 @@ impl StoreHandle {
         options: UpdateOptions,
         mut change: impl FnMut(Option<Value>) -> Result<Value>,
     ) -> Result<Entry> {
+        let change = |stored: Option<Document>| {
+            let new = change(stored.as_ref().map(|it| it.0.clone()))?;
+            let Some((value, shape)) = stored else { return Ok((new, Shape::Implied)) };
+            // This checks the depth, on which the merge relies.
+            Encoded::new(&new)?;
+            Ok(Sight::default().merge(
+                Part::new(&value, &shape),
+                Part::plain(&value),
+                Part::plain(&new),
+            ))
+        };
+        self.update_document(key, options, change).await
+    }
+
+    pub(super) async fn update_document(
+        &self,
+        key: &str,
+        options: UpdateOptions,
+        mut change: impl FnMut(Option<Document>) -> Result<Document>,
+    ) -> Result<Entry> {
         let update = self.start_update(key, options).await?;
         loop {
-            let value =
-                change(update.read().await?.found.map(|entry| entry.value)).map_err(unwritten)?;
-            if let Some(entry) = update.write(value, &Shape::Implied).await? {
+            let Read { found, shapes, .. } = update.read().await?;
+            let stored = found.map(|entry| (entry.value, shapes.get(&entry.key).clone()));
+            let (value, shape) = change(stored).map_err(unwritten)?;
+            if let Some(entry) = update.write(value, &shape).await? {
                 return Ok(entry);
             }
         }
@@ -204,7 +226,14 @@ impl Update {
         let options = self.progress().put.take();
         let options = options
             .ok_or_else(|| unwritten(Error::invalid("an update reads before each write")))?;
+        let plain = (*shape != Shape::Implied).then(|| value.clone());
         let mut result = self.store.put_shaped(self.key.as_str(), value, shape, options).await;
+        // An emptied list has a shape, which a store of the program's own may not know.
+        if let (Some(value), Err(error)) = (plain, &result)
+            && error.detail("reason").and_then(Value::as_str) == Some(NO_SHAPES)
+        {
+            result = self.store.put(self.key.as_str(), value, options).await;
+        }
         let mut in_doubt = None;
         let attempt_ms =
             self.progress().attempt_start.map_or(0, |it| it.elapsed().as_millis() as u64);

@@ -1,6 +1,8 @@
 //! Watches: streams that return every change once and in order.
 
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicIsize;
 use std::time::Duration;
 
 use crate::core::types::entry::{Change, Shapes, Version};
@@ -38,6 +40,10 @@ pub trait ChangeSource: Send {
     fn shapes(&self) -> Shapes {
         Shapes::default()
     }
+
+    /// Makes the source read ahead only while `room` has bytes left, and keep no shapes. Scripts need none.
+    #[doc(hidden)]
+    fn share_memory(&mut self, _room: Arc<AtomicIsize>) {}
 }
 
 /// Stream of the changes in a store, returned by
@@ -106,6 +112,14 @@ impl Watch {
     #[must_use]
     pub fn shapes(&self) -> Shapes {
         self.source.as_ref().map(|source| source.shapes()).unwrap_or_default()
+    }
+
+    /// Takes the memory of unread changes from `room`, which the watches of one script share.
+    #[cfg(feature = "lua-api")]
+    pub(crate) fn share_memory(&mut self, room: Arc<AtomicIsize>) {
+        if let Some(source) = &mut self.source {
+            source.share_memory(room);
+        }
     }
 
     pub(crate) fn timeout_error(limit: Duration) -> Error {

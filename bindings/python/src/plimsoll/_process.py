@@ -7,6 +7,7 @@ does a process that has unpickled a store.
 
 import atexit
 import os
+import sys
 import threading
 import warnings
 import weakref
@@ -24,6 +25,8 @@ _engines: "weakref.WeakValueDictionary[int, ProcessEngine]" = weakref.WeakValueD
 _locks: "weakref.WeakValueDictionary[int, BaseLock]" = weakref.WeakValueDictionary()
 # These stay open, so that the worker of a pool opens its engine once, and not for each task.
 _unpickled: "dict[Source, ProcessEngine]" = {}
+# Engines whose finalizer has not run. `weakref` runs none after its own exit handler.
+_unfinalized: "set[_native.Engine]" = set()
 # Engines that close in the background, each with its process.
 _closing: "list[tuple[int, _native.Call[object]]]" = []
 # During an explored test: returns the simulated store that stands in for one of an engine.
@@ -60,6 +63,7 @@ class ProcessEngine:
         _wait_for_closing()
         self._native = self._config.open().block()
         self._pid = os.getpid()
+        _unfinalized.add(self._native)
         weakref.finalize(self, _close_in_background, self._native).atexit = False
 
     def current(self) -> "_native.Engine":
@@ -94,16 +98,17 @@ def _unpickle_engine(source: Source) -> ProcessEngine:
 class ProcessStore:
     """A store in whichever process uses it."""
 
-    def __init__(self, engine: ProcessEngine, id: str) -> None:
+    def __init__(self, engine: ProcessEngine, id: str, is_async: bool = False) -> None:
         self.engine = engine
         self.id = id
+        self._is_async = is_async
         self.native: _native.Store | None = None
         self._is_in_memory = False
 
     def __reduce__(self) -> tuple[object, ...]:
         if self._is_in_memory:
             raise TypeError(f"{self.id} is a memory store, which another process can't reach; use a Raft store")
-        return ProcessStore, (self.engine, self.id)
+        return ProcessStore, (self.engine, self.id, self._is_async)
 
     def opened(self) -> "ProcessStore":
         self._is_in_memory = self.current().is_in_memory()
@@ -114,7 +119,7 @@ class ProcessStore:
         if stand_in:
             return stand_in(self.engine, self.id)
         if self.native is None or self.native.is_inherited() or stray_threads:
-            self.native = self.engine.current().store(self.id).wait()
+            self.native = self.engine.current().store(self.id, self._is_async).wait()
         return self.native
 
 
@@ -188,6 +193,7 @@ def _release_in_background(lock: _native.Lock) -> None:
 
 def _close_in_background(engine: _native.Engine) -> None:
     _closing.append((os.getpid(), engine.close()))
+    _unfinalized.discard(engine)
 
 
 def _wait_for_closing() -> None:
@@ -198,7 +204,6 @@ def _wait_for_closing() -> None:
                 call.block()
 
 
-@atexit.register
 def _close_all() -> None:
     _native.begin_exit()
     # A daemon thread may still do the work that a lock protects. Then the lock has to expire.
@@ -207,7 +212,32 @@ def _close_all() -> None:
             if lock := lock_reference():
                 _release_in_background(lock._native)
     for reference in _engines.valuerefs():
-        if (engine := reference()) and (call := engine.close()):
-            _closing.append((os.getpid(), call))
+        if engine := reference():
+            engine._is_closed = True
+    for native in list(_unfinalized):
+        _close_in_background(native)
     _wait_for_closing()
     flush_log()
+
+
+class _Exit:
+    """Closes the engines after all exit handlers, so that each of them can write.
+
+    Handlers that were registered earlier run later. But `atexit` drops its handlers only when all have run, and
+    the interpreter is still whole then.
+    """
+
+    _was_called = False
+
+    def __call__(self) -> None:
+        self._was_called = True
+        flush_log()
+
+    def __del__(self) -> None:
+        # If an exit handler has imported the package, the interpreter drops this one without a call.
+        # Python code that does so, as `multiprocessing` in a new child, is not about to exit.
+        if self._was_called or sys._getframe().f_back is None:
+            _close_all()
+
+
+atexit.register(_Exit())

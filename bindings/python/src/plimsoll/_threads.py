@@ -4,6 +4,7 @@ import _thread
 import os
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from . import _native
@@ -40,7 +41,9 @@ def start_log() -> None:
         log.wait()
         flush_log()
 
-    start_thread(step)
+    # Early releases of Python 3.12 start no thread in an exit handler. The exit then logs the lines.
+    with suppress(RuntimeError):
+        start_thread(step)
 
 
 def flush_log() -> None:

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import builtins
+import contextvars
 import inspect
 import itertools
 import json
 import os
+import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, closing, suppress
 from typing import Any, TypeVar
@@ -55,6 +57,17 @@ class _Waker:
 # By process, because a fork copies no thread.
 _wakers: dict[int, _Waker] = {}
 _tickets = itertools.count()
+# By event loop, engine and store: the calls that wait until a forked or unpickled store is open again.
+_reopening: weakref.WeakValueDictionary[object, asyncio.Lock] = weakref.WeakValueDictionary()
+
+
+async def _in_thread(function: Callable[[], _T]) -> _T:
+    loop = asyncio.get_running_loop()
+    try:
+        result = loop.run_in_executor(None, contextvars.copy_context().run, function)
+    except RuntimeError:  # In an exit handler, executors take no work.
+        return function()
+    return await result
 
 
 async def _finish(call: _native.Call[_T]) -> _T:
@@ -114,7 +127,7 @@ def connect(addresses: str | Iterable[str], *, secret_file: Path) -> _Opening[En
 
 
 def _open(source: Source) -> _Opening[Engine]:
-    return _Opening(asyncio.to_thread(lambda: Engine(ProcessEngine(source).opened())))
+    return _Opening(_in_thread(lambda: Engine(ProcessEngine(source).opened())))
 
 
 class Engine:
@@ -124,13 +137,13 @@ class Engine:
         self._engine = engine
 
     async def store(self, id: str) -> Store:
-        return Store(await asyncio.to_thread(ProcessStore(self._engine, id).opened))
+        return Store(await _in_thread(ProcessStore(self._engine, id, is_async=True).opened))
 
     async def status(self) -> dict[str, Any]:
-        return dict(json.loads(await _finish((await asyncio.to_thread(self._engine.current)).status())))
+        return dict(json.loads(await _finish((await _in_thread(self._engine.current)).status())))
 
     async def backup(self, file: Path) -> list[str]:
-        return await _finish((await asyncio.to_thread(self._engine.current)).backup(file))
+        return await _finish((await _in_thread(self._engine.current)).backup(file))
 
     async def close(self) -> None:
         if call := self._engine.close():
@@ -154,7 +167,12 @@ class Store:
 
     async def _current(self) -> _native.Store:
         native = self._store.native
-        return native if native and not native.is_inherited() else await asyncio.to_thread(self._store.current)
+        if native and not native.is_inherited() and not _reopening:
+            return native
+        # The lock is fair, so the calls keep their order.
+        async with _reopening.setdefault((asyncio.get_running_loop(), self._store.engine, self._store.id), asyncio.Lock()):
+            native = self._store.native
+            return native if native and not native.is_inherited() else await _in_thread(self._store.current)
 
     async def info(self) -> Info:
         return (await self._current()).info()

@@ -21,6 +21,7 @@ use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read};
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::{PAGE_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use crate::core::types::value::Shape;
+use crate::core::types::value::footprint::PageRoom;
 
 /// Returns the entry of a key, or None if there is no row.
 pub(super) fn to_entry(
@@ -73,16 +74,20 @@ pub(super) fn to_page(table: &TableInfo, query: &ListQuery, rows: &[Row]) -> Res
     const MATCH_COUNT_COLUMN: usize = 6;
 
     let mut page = Read::<Page>::default();
-    let mut page_bytes = 0;
+    let (mut page_bytes, mut room) = (0, PageRoom::of(query));
     let mut match_count = 0_i64;
     for row in rows {
         // Every row carries the number of matches, including those cut off by the size limit.
         match_count = column(row, MATCH_COUNT_COLUMN)?;
-        if page.found.items.len() >= query.items_max() || page_bytes >= PAGE_BYTES_MAX {
+        if page.found.items.len() >= query.items_max()
+            || page_bytes >= PAGE_BYTES_MAX
+            || room.is_used_up()
+        {
             break;
         }
         let key = Key::new(column(row, KEY_COLUMN)?)?;
         let entry = entry_at(table, key, row, PAYLOAD_COLUMN)?;
+        room.take(&entry);
         page_bytes += row::add_to_page(&table.names, &mut page, entry)?;
     }
     page.found.has_more =

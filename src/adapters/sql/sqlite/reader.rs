@@ -17,6 +17,7 @@ use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read};
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::PAGE_BYTES_MAX;
+use crate::core::types::value::footprint::PageRoom;
 use crate::core::types::value::{Shape, Value};
 
 /// Returns the entry of a key, or None if the key is absent or expired.
@@ -72,17 +73,21 @@ pub(super) fn list(
     let end = range.end.map_or(SqlValue::Blob(Vec::new()), SqlValue::Text);
     let mut statement = connection.prepare_cached(&table.statements.list)?;
     let mut rows = statement.query((table.clock.at(time).time_override_ms(), start, end))?;
-    let mut bytes = 0;
+    let (mut bytes, mut room) = (0, PageRoom::of(query));
     while let Some(row) = rows.next()? {
         let key = to_key(table, row.get_ref(0)?).filter(|key| rights.may_read(key.as_str()));
         let Some(key) = key else {
             continue;
         };
-        if page.found.items.len() >= query.items_max() || bytes >= PAGE_BYTES_MAX {
+        if page.found.items.len() >= query.items_max()
+            || bytes >= PAGE_BYTES_MAX
+            || room.is_used_up()
+        {
             page.found.has_more = true;
             break;
         }
         let entry = entry_at(connection, table, key, row, 1)?;
+        room.take(&entry);
         bytes += row::add_to_page(&table.names, &mut page, entry)?;
     }
     Ok(page)

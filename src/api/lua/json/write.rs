@@ -44,9 +44,12 @@ enum Member {
 impl JsonEncoder {
     fn read_member(&mut self, value: &LuaValue) -> Result<Member, ValueError> {
         if value.is_null() {
+            self.lua_reader.count_bytes(1)?;
             return Ok(Member::Text("null".to_owned()));
         }
         if value.is_table() {
+            // The table waits in memory before it is entered.
+            self.lua_reader.count_bytes(1)?;
             return Ok(Member::Table);
         }
         Ok(match self.lua_reader.read_scalar(value)? {
@@ -140,6 +143,7 @@ impl JsonEncoder {
         for pair in original_texts.pairs::<LuaValue, String>() {
             let Ok((key, text)) = pair else { continue };
             let key = self.lua_reader.read_key(&key)?;
+            self.lua_reader.count_bytes(text.len())?;
             match members.binary_search_by(|(member_key, _)| member_key.cmp(&key)) {
                 // Restore the digits of a rounded number that the script has not changed.
                 Ok(index) => {

@@ -168,7 +168,7 @@ impl Sandbox {
         source: &[u8],
         arguments: impl IntoIterator<Item = Value>,
     ) -> Result<()> {
-        self.execute(name, source, arguments, |_| Ok(())).await
+        self.execute(name, source, arguments, |_, _| Ok(())).await
     }
 
     /// Runs a script like [`Sandbox::run`] and returns a copy of its first result, or None if the

@@ -9,7 +9,7 @@ use super::SandboxOptions;
 use crate::api::lua::call_error::CallError;
 use crate::api::lua::error_object::{describe_without_metamethods, engine_error};
 use crate::api::lua::interrupt::Interrupt;
-use crate::api::lua::memory::{is_memory_error, is_mlua_memory_error};
+use crate::api::lua::memory::{CallMemory, is_memory_error, is_mlua_memory_error};
 use crate::api::lua::script::{Thrown, run_stoppable};
 use crate::api::lua::value::{self, ReadLimits};
 use crate::core::types::error::{Error, ErrorKind, Result};
@@ -46,7 +46,7 @@ impl ScriptJob {
             }
         };
 
-        let thrown = match script_result.map(convert) {
+        let thrown = match script_result.map(|results| convert(lua, results)) {
             Ok(Ok(converted)) => return Ok(converted),
             Ok(Err(CallError::Failed(error) | CallError::Raised(error))) => return Err(error),
             Ok(Err(CallError::Lua(error))) => Thrown::Lua(error),
@@ -62,7 +62,7 @@ impl ScriptJob {
 }
 
 /// Function that converts the results of a script.
-pub(super) type Convert<T> = fn(MultiValue) -> Result<T, CallError>;
+pub(super) type Convert<T> = fn(&Lua, MultiValue) -> Result<T, CallError>;
 
 impl Script {
     async fn call(self, lua: &Lua) -> Result<MultiValue, Thrown> {
@@ -103,12 +103,12 @@ impl LimitErrors {
 }
 
 /// Copies the first return value of a script out of Lua. Returns None if the value is nil.
-pub(super) fn first_value(results: MultiValue) -> Result<Option<Value>, CallError> {
+pub(super) fn first_value(lua: &Lua, results: MultiValue) -> Result<Option<Value>, CallError> {
     match results.front() {
         None | Some(LuaValue::Nil) => Ok(None),
         Some(value) => {
             let limits = ReadLimits { action: "returned", ..ReadLimits::FOR_STORE };
-            value::from_lua("the result", value, limits).map(Some)
+            value::from_lua("the result", value, limits, &mut CallMemory::new(lua)).map(Some)
         }
     }
 }

@@ -12,6 +12,10 @@
 #[cfg(any(feature = "lua-api", feature = "serde"))]
 mod conversion_error;
 pub mod encoding;
+#[cfg(feature = "store")]
+pub(crate) mod footprint;
+#[cfg(feature = "store")]
+pub(crate) mod merge;
 pub(crate) mod shape;
 #[cfg(feature = "serde")]
 mod typed;
@@ -20,6 +24,9 @@ pub use crate::core::types::value_types::{Table, TableKey, Value};
 #[cfg(any(feature = "lua-api", feature = "serde"))]
 pub(crate) use conversion_error::ConversionError;
 pub use encoding::Encoded;
+#[cfg(feature = "store")]
+#[doc(hidden)]
+pub use merge::merge_documents;
 pub use shape::Shape;
 #[cfg(feature = "serde")]
 pub use typed::{from_value, to_value};

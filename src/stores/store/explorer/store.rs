@@ -152,10 +152,12 @@ impl Store for ExploredStore {
 
     async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
         self.look(Ask::List(query.clone()), |machine, run| {
-            let query = PageQuery { keyspace: KEYSPACE, query };
-            let page = machine.unpack_page(query, run.stores.now(), |key| rights.may_read(key));
+            let page_query = PageQuery { keyspace: KEYSPACE, query };
+            let page =
+                machine.unpack_page(page_query, run.stores.now(), |key| rights.may_read(key));
             let entries = page.items.into_iter().map(|(key, it)| to_entry(key, it));
             Ok(page_from(
+                query,
                 entries.map(|it| (self.disguise(it.0), it.1)),
                 page.has_more,
                 self.position(machine),

@@ -1,0 +1,64 @@
+//! Estimates the memory of decoded values, which can be hundreds of times their encoded size.
+
+use super::{Shape, Table, TableKey, Value};
+use crate::core::types::entry::{Entry, ListQuery};
+
+/// Number of pairs for which a node of a `BTreeMap` has room.
+const NODE_PAIRS: usize = 11;
+
+/// Bytes of memory that a page may still take, or None without a limit.
+pub(crate) struct PageRoom(Option<usize>);
+
+impl PageRoom {
+    pub const fn of(query: &ListQuery) -> Self {
+        Self(query.memory_max)
+    }
+
+    pub fn take(&mut self, (entry, shape): &(Entry, Shape)) {
+        if let Some(room) = &mut self.0 {
+            *room = room.saturating_sub(
+                entry.key.as_str().len() + of_value(&entry.value) + of_shape(shape),
+            );
+        }
+    }
+
+    pub const fn is_used_up(&self) -> bool {
+        matches!(self.0, Some(0))
+    }
+}
+
+/// Returns the heap memory of a value in bytes.
+pub(crate) fn of_value(value: &Value) -> usize {
+    match value {
+        Value::String(bytes) => bytes.len(),
+        Value::Table(table) => {
+            let pairs = table.non_array_pairs().map(|(key, value)| of_key(key) + of_value(value));
+            of_slots(table) + table.array().iter().map(of_value).chain(pairs).sum::<usize>()
+        }
+        _ => 0,
+    }
+}
+
+/// Returns the heap memory of a shape in bytes.
+pub(crate) fn of_shape(shape: &Shape) -> usize {
+    let (Shape::List(parts) | Shape::Map(parts)) = shape else { return 0 };
+    of_map::<Shape>(parts.len())
+        + parts.iter().map(|(key, it)| of_key(key) + of_shape(it)).sum::<usize>()
+}
+
+/// Returns the heap memory of a table without that of its strings and inner tables.
+pub(crate) fn of_slots(table: &Table) -> usize {
+    // A `Vec` starts with room for four items.
+    table.array().len().next_multiple_of(4) * size_of::<Value>()
+        + of_map::<Value>(table.non_array_pairs().len())
+}
+
+const fn of_map<V>(pairs: usize) -> usize {
+    // A full node splits into two that are half empty.
+    let nodes = pairs.div_ceil(if pairs <= NODE_PAIRS { NODE_PAIRS } else { NODE_PAIRS / 2 + 1 });
+    nodes * NODE_PAIRS * size_of::<(TableKey, V)>()
+}
+
+const fn of_key(key: &TableKey) -> usize {
+    if let TableKey::String(bytes) = key { bytes.len() } else { 0 }
+}
