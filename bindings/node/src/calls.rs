@@ -18,11 +18,14 @@ use plimsoll::{Config, Plimsoll, store};
 use plimsoll_bindings::{Engine, WriteOrder};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
 
 use crate::{Lock, Store, Update, Watch, convert};
 
-/// Maximum time for which an engine that was not closed delays the end of its JavaScript thread.
+/// Maximum time for which calls and locks delay the end of their JavaScript thread.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for the whole engine, whose node may have to pass its CRDT writes on.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(plimsoll::limits::CRDT_STOP_MS_MAX + 8_000);
 
 /// JSON text, or an object.
 pub type Answer = Either5<String, Store, Watch, Lock, Update>;
@@ -99,16 +102,21 @@ impl Link {
         let Ok((engine, runtime)) = self.engine() else { return };
         let _owner = self.slot().take();
         self.is_exiting.send_replace(true);
-        let closing = runtime.spawn(self.close_after_calls(engine));
-        _ = runtime.block_on(async { tokio::time::timeout(EXIT_TIMEOUT, closing).await });
+        let closing = runtime.spawn(async move {
+            self.is_closing.send_replace(true);
+            let calls_and_locks = async {
+                self.is_closing.closed().await;
+                self.is_exiting.closed().await;
+            };
+            _ = timeout(EXIT_TIMEOUT, calls_and_locks).await;
+            engine.close().await;
+        });
+        _ = runtime.block_on(async { timeout(CLOSE_TIMEOUT, closing).await });
     }
 
     async fn close_after_calls(self: Arc<Self>, engine: Plimsoll) {
         self.is_closing.send_replace(true);
         self.is_closing.closed().await;
-        if *self.is_exiting.borrow() {
-            self.is_exiting.closed().await;
-        }
         // This ends the locks that are still held. They report that before the runtime goes.
         engine.close().await;
         self.is_exiting.closed().await;

@@ -208,7 +208,7 @@ pub const POSTGRES_ACCESSES_MAX: usize = 4_096;
 /// Maximum number of connections to a PostgreSQL database: the largest valid `max_open`.
 pub const POSTGRES_CONNECTIONS_MAX: usize = 1_000;
 
-/// Maximum number of prepared statements of a PostgreSQL connection. Each table needs 11.
+/// Has no effect, because a PostgreSQL connection keeps no prepared statements.
 pub const POSTGRES_STATEMENTS_MAX: usize = 256;
 
 /// Default memory limit of a sandbox, in bytes.
