@@ -369,20 +369,23 @@ impl ModelGroup for LogTimeModel {
         NamedModel {
             name: LOG_TIME,
             about: "an entry lives while the clocks of three voters step, and the leader changes",
-            standard: SearchScope { bounds: THREE, unique_states: 369_270 },
-            deep: SearchScope { bounds: Bounds { elections: 2, ..THREE }, unique_states: 798_000 },
+            standard: SearchScope { bounds: THREE, unique_states: 690_715 },
+            deep: SearchScope {
+                bounds: Bounds { elections: 2, ..THREE },
+                unique_states: 1_563_950,
+            },
         },
         NamedModel {
             name: LOG_TIME_ALONE,
             about: "the same on one node, which also pauses",
-            standard: SearchScope { bounds: ALONE, unique_states: 326_800 },
-            deep: SearchScope { bounds: Bounds { steps: 5, ..ALONE }, unique_states: 914_969 },
+            standard: SearchScope { bounds: ALONE, unique_states: 490_376 },
+            deep: SearchScope { bounds: Bounds { steps: 5, ..ALONE }, unique_states: 1_798_644 },
         },
         NamedModel {
             name: "log-time-skew",
             about: "many elections among three voters whose clocks differ within the bound",
-            standard: SearchScope { bounds: SKEWED, unique_states: 8_223 },
-            deep: SearchScope { bounds: Bounds { sleeps: 2, ..SKEWED }, unique_states: 27_921 },
+            standard: SearchScope { bounds: SKEWED, unique_states: 9_729 },
+            deep: SearchScope { bounds: Bounds { sleeps: 2, ..SKEWED }, unique_states: 34_047 },
         },
     ];
 

@@ -18,6 +18,9 @@ pub(crate) const RUN_BYTES_MAX: isize = 2_000_000_000;
 
 thread_local! {
     static BYTES: Cell<isize> = const { Cell::new(0) };
+    /// Part of `BYTES` that records the events of a run.
+    #[cfg(madsim)]
+    static RECORDED_BYTES: Cell<isize> = const { Cell::new(0) };
     /// Flag that this thread sets at the limit, before it stops for good. Without one, it has no limit.
     pub(crate) static ALARM: Cell<Option<&'static AtomicBool>> = const { Cell::new(None) };
 }
@@ -61,5 +64,19 @@ fn count(old_size: usize, new_size: usize) {
 pub(crate) fn bytes_in_use() -> isize {
     // madsim frees its records of finished tasks only when it counts them.
     madsim::runtime::Handle::current().metrics().num_tasks();
-    BYTES.get()
+    BYTES.get() - RECORDED_BYTES.get()
+}
+
+/// Hides from the check for leaks what is allocated until the result is dropped.
+///
+/// The run that explains a failure records its events, and must not fail for that instead.
+#[cfg(madsim)]
+pub(crate) fn for_recording() -> impl Sized {
+    struct Since(isize);
+    impl Drop for Since {
+        fn drop(&mut self) {
+            RECORDED_BYTES.set(RECORDED_BYTES.get() + BYTES.get() - self.0);
+        }
+    }
+    Since(BYTES.get())
 }

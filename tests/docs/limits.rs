@@ -127,6 +127,7 @@ fn constants_of_members_and_tools() -> BTreeMap<&'static str, u128> {
         CRDT_CLOCK_BOUND_MS_DEFAULT,
         CRDT_TOMBSTONES_DEFAULT,
         CRDT_CHUNK_BYTES,
+        CRDT_STOP_MS_MAX,
         CRDT_TRIE_NODES_PER_MESSAGE_MAX,
         CRDT_QUEUE_KEYS_MAX,
         CRDT_QUEUED_IDS_PER_KEY_MAX,

@@ -66,6 +66,7 @@ impl EventLog {
 
     /// Adds an event that happens now. `node` is the node that it concerns, or None.
     pub fn add(&mut self, node: Option<u8>, event_kind: EventKind, text: fmt::Arguments<'_>) {
+        let _no_leak = crate::heap::for_recording();
         // Each event gets the next step number, which orders events that happen at the same time.
         self.last_step += 1;
         let step_and_time = self.step_and_time();
@@ -85,6 +86,7 @@ impl EventLog {
 
     /// Records the state of a node if the run is drawn. This is no step, so it leaves the run as it is.
     pub fn observe(&mut self, node: u8, state: impl FnOnce() -> State) {
+        let _no_leak = crate::heap::for_recording();
         let time = self.step_and_time();
         let Some(recording) = &mut self.recording else { return };
         let changes = recording.changes(node, state());
@@ -97,6 +99,7 @@ impl EventLog {
 
     /// Records the arrival of a message of Raft if the run is drawn. This is no step either.
     pub fn observe_message(&mut self, node: u8, envelope: &Envelope) {
+        let _no_leak = crate::heap::for_recording();
         let time = self.step_and_time();
         self.last_time = time;
         let Some(recording) = &mut self.recording else { return };

@@ -10,8 +10,9 @@ use mlua::{AnyUserData, Lua, Table, Value as LuaValue};
 
 use super::memory::{self, CallMemory};
 use super::{integers, value};
+use crate::core::types::footprint;
 use crate::core::types::value::merge::{Document, Part, Sight};
-use crate::core::types::value::{Encoded, Shape, Value, footprint};
+use crate::core::types::value::{Encoded, Shape, Value};
 
 /// Returns the record of a read: its `value`, the `stored` document, and under each table of the value its number.
 pub(super) fn record(lua: &Lua, stored: Option<Encoded>) -> mlua::Result<LuaValue> {

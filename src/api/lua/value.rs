@@ -14,8 +14,9 @@ use mlua::{Either, IntoLua, Lua, Table as LuaTable, Value as LuaValue};
 use super::call_error::CallError;
 use super::memory::CallMemory;
 use crate::core::types::entry::Entry;
+use crate::core::types::footprint;
 use crate::core::types::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
-use crate::core::types::value::{ConversionError, Table, TableKey, Value, footprint};
+use crate::core::types::value::{ConversionError, Table, TableKey, Value};
 
 // Smallest encoded size of each type in bytes, including the tag. A string or table adds its content.
 const BOOLEAN_BYTES: usize = 1;

@@ -11,6 +11,7 @@ use crate::network::node::NodeHandle;
 
 /// Access to a cluster, through a node in this process or over the network.
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "programs construct the variants")]
 pub enum ClusterAccess {
     /// Node in this process. It is a member of the cluster.
     Node(NodeHandle),

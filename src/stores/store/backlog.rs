@@ -10,8 +10,9 @@ use std::sync::atomic::{AtomicIsize, Ordering};
 use super::watch_cursor::missed_changes_error;
 use crate::core::types::entry::{Change, Shapes, Version};
 use crate::core::types::error::Result;
+use crate::core::types::footprint;
 use crate::core::types::limits::reaches;
-use crate::core::types::value::{Encoded, Value, footprint};
+use crate::core::types::value::{Encoded, Value};
 
 /// Memory from which on a backlog takes no further change, in bytes.
 const BACKLOG_BYTES_MAX: usize = 256 << 10;

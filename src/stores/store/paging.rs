@@ -5,8 +5,8 @@ use crate::core::policy::Rights;
 use crate::core::types::entry::{Entry, ListQuery, Page, Read, Version};
 #[cfg(feature = "node")]
 use crate::core::types::error::Result;
+use crate::core::types::footprint::PageRoom;
 use crate::core::types::value::Shape;
-use crate::core::types::value::footprint::PageRoom;
 
 /// Creates one page of a key listing. The last key becomes the cursor for fetching the next page.
 pub(super) fn page_from(

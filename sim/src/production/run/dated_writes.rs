@@ -39,6 +39,8 @@ struct Writer {
     store: StoreHandle,
     /// Milliseconds by which right clocks can make an entry expire early.
     allowed_ms: u64,
+    /// The repair of the faults has set all clocks ahead by this much, so that is the right time now.
+    ahead_ms: i64,
     are_most_clocks_right: AtomicBool,
     is_over: AtomicBool,
 }
@@ -47,7 +49,9 @@ impl DatedWrites {
     pub fn start(run: &mut Run) -> Self {
         let client = client_of(&run.expected_member_hosts());
         let session = ClusterSession::new(ClusterAccess::Client(client.clone()));
+        let ahead_ms = run.shared.lock().host(0).wall_time().0.wrapping_sub(correct_wall_time().0);
         let writer = Arc::new(Writer {
+            ahead_ms: ahead_ms.cast_signed(),
             client,
             store: StoreHandle::new(
                 "app:dated",
@@ -119,13 +123,14 @@ impl Writer {
 
     /// Writes an exact deadline, and returns by at least how many milliseconds it will come early.
     async fn put_with_deadline(&self) -> Result<u64> {
-        let deadline = correct_wall_time().after(LIFE_MS);
-        self.store.set("exact", true, Some(Ttl::until(deadline, correct_wall_time()))).await?;
+        let now = || UnixMillis(correct_wall_time().0.saturating_add_signed(self.ahead_ms));
+        let deadline = now().after(LIFE_MS);
+        self.store.set("exact", true, Some(Ttl::until(deadline, now()))).await?;
         let stored = self.deadline_of("exact").await?;
         let sample = self.client.write(Command::new(Action::OpenSession), PATIENCE).await.answer;
         let sample = sample.map_err(|failure| Error::unavailable(failure.to_string()))?;
         let left_ms = stored.0.saturating_sub(sample.log_time.0);
-        Ok(deadline.0.saturating_sub(correct_wall_time().0 + left_ms))
+        Ok(deadline.0.saturating_sub(now().0 + left_ms))
     }
 
     /// Returns the deadline of a key in log time, or 0 if it has none.

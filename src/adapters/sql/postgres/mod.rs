@@ -284,7 +284,7 @@ impl PostgresTable {
     }
 
     pub(super) async fn entry(&self, key: &Key) -> Result<Option<(Entry, Shape)>> {
-        let build_query = |table: &Arc<TableInfo>| {
+        let build_query = |table: &TableInfo| {
             Ok(Query::read(table.statements.entry.clone(), key_and_clock(table, key, None)?))
         };
         let (table, answer) = self.run_query(build_query).await?;
@@ -292,7 +292,7 @@ impl PostgresTable {
     }
 
     pub(super) async fn has(&self, key: &Key, time: Option<UnixMillis>) -> Result<bool> {
-        let build_query = |table: &Arc<TableInfo>| {
+        let build_query = |table: &TableInfo| {
             Ok(Query::read(table.statements.has.clone(), key_and_clock(table, key, time)?))
         };
         let (_, answer) = self.run_query(build_query).await?;
@@ -306,7 +306,7 @@ impl PostgresTable {
         shape: &Shape,
         ttl: Option<Ttl>,
     ) -> Result<Option<UnixMillis>> {
-        let build_query = |table: &Arc<TableInfo>| {
+        let build_query = |table: &TableInfo| {
             table.check_key(key)?;
             let payload = Box::new(encode(value, shape, table.payload_type)?);
             let mut parameters: Vec<Parameter> = vec![Box::new(key.to_string()), payload];
@@ -331,7 +331,7 @@ impl PostgresTable {
     }
 
     pub(super) async fn delete(&self, key: &Key) -> Result<bool> {
-        let build_query = |table: &Arc<TableInfo>| {
+        let build_query = |table: &TableInfo| {
             Ok(Query::write(table.statements.delete.clone(), key_and_clock(table, key, None)?))
         };
         let (_, answer) = self.run_query(build_query).await?;
@@ -339,14 +339,16 @@ impl PostgresTable {
     }
 
     pub(super) async fn transact(&self, transaction: Arc<Transaction>) -> Result<Decision> {
-        let build_query = |table: &Arc<TableInfo>| {
+        let build_query = |table: &TableInfo| {
             Ok(Query::transaction(BoundTransaction {
                 transaction: Arc::clone(&transaction),
                 payloads: transaction.payloads(
                     |key| table.check_key(key),
                     |value, shape| encode(value, shape, table.payload_type),
                 )?,
-                table: Arc::clone(table),
+                names: table.names.clone(),
+                payload_type: table.payload_type,
+                clock: table.clock.clone(),
                 versions: self.versions.clone().expect("the table has versions"),
                 turns: Arc::clone(&self.turns),
             }))
@@ -368,7 +370,7 @@ impl PostgresTable {
             return Ok(Read::default());
         };
         let build_query =
-            |table: &Arc<TableInfo>| Ok(rows::list(table, &range, query.items_max(), rights, time));
+            |table: &TableInfo| Ok(rows::list(table, &range, query.items_max(), rights, time));
         let (table, answer) = self.run_query(build_query).await?;
         rows::to_page(&table, query, &answer.rows)
     }
@@ -406,7 +408,7 @@ impl PostgresTable {
     /// Runs the query that `build_query` creates for the table.
     async fn run_query(
         &self,
-        build_query: impl Fn(&Arc<TableInfo>) -> Result<Query>,
+        build_query: impl Fn(&TableInfo) -> Result<Query>,
     ) -> Result<(Arc<TableInfo>, Answer)> {
         let table = self.info();
         let error = match self.database.run_query(build_query(&table)?).await {

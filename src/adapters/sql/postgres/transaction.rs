@@ -24,13 +24,12 @@ use tokio::time::timeout;
 use tokio_postgres::SimpleQueryRow;
 
 use super::connection::{Answer, Connection, to_deadline};
-use super::describe::TableInfo;
 use super::failure::Failure;
-use super::statements::{bigint, deadline_sql, now_ms};
+use super::statements::{PayloadType, bigint, deadline_sql, now_ms};
 use crate::adapters::sql::lanes::LanePermits;
 use crate::adapters::sql::payload::to_hex;
 use crate::adapters::sql::versions::{Found, SUPPRESSED, Transaction, empty_counter};
-use crate::adapters::sql::{TableNames, Versions, from_bigint, to_bigint};
+use crate::adapters::sql::{SqlClock, TableNames, Versions, from_bigint, to_bigint};
 use crate::core::types::entry::{Condition, Operation, Ttl, Version};
 use crate::core::types::error::{Error, Outcome};
 
@@ -71,7 +70,9 @@ impl Turns {
 pub(super) struct BoundTransaction {
     pub(super) transaction: Arc<Transaction>,
     pub(super) payloads: Vec<Vec<u8>>,
-    pub(super) table: Arc<TableInfo>,
+    pub(super) names: TableNames,
+    pub(super) payload_type: PayloadType,
+    pub(super) clock: SqlClock,
     pub(super) versions: Versions,
     pub(super) turns: Arc<Turns>,
 }
@@ -115,7 +116,7 @@ impl BoundTransaction {
         let settings = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; \
                         SET LOCAL client_min_messages = warning";
         let lock = format!("SELECT FROM {} WHERE id = 1 FOR UPDATE", self.versions.counter);
-        let now = now_ms(&bigint(self.table.clock.time_override_ms()));
+        let now = now_ms(&bigint(self.clock.time_override_ms()));
         let work = if self.transaction.operations.is_empty() {
             // A list only waits for the writers, and has nothing to make durable.
             format!(
@@ -133,7 +134,7 @@ impl BoundTransaction {
     /// A name with a space can't hide a configured table. The clock stands beside an aggregate of the
     /// rows, so that the server reads it once, when all of them are locked.
     fn plan_sql(&self, now: &str) -> String {
-        let TableNames { table, key, expire, .. } = &self.table.names;
+        let TableNames { table, key, expire, .. } = &self.names;
         let (counter, revision) = (self.versions.select_counter(), self.versions.revision_sql());
         let keys = self.transaction.keys().map(text_literal).collect::<Vec<_>>().join(", ");
         let (operations, revision_max) = (self.operations_sql(), i64::MAX);
@@ -163,9 +164,9 @@ impl BoundTransaction {
     ///
     /// Plain SQL can't raise an error, so a failing cast undoes a transaction that lacks a row.
     fn write_sql(&self) -> String {
-        let TableNames { table, key, payload, expire } = &self.table.names;
+        let TableNames { table, key, payload, expire } = &self.names;
         let Versions { column, counter, .. } = &self.versions;
-        let new_payload = self.table.payload_type.write_sql("payload");
+        let new_payload = self.payload_type.write_sql("payload");
         let new_deadline = deadline_sql("ttl", "until", "now");
         format!(
             r#""the puts" AS (

@@ -16,8 +16,8 @@ use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read};
 use crate::core::types::error::{Error, Result};
+use crate::core::types::footprint::PageRoom;
 use crate::core::types::limits::PAGE_BYTES_MAX;
-use crate::core::types::value::footprint::PageRoom;
 use crate::core::types::value::{Shape, Value};
 
 /// Returns the entry of a key, or None if the key is absent or expired.

@@ -13,8 +13,6 @@
 mod conversion_error;
 pub mod encoding;
 #[cfg(feature = "store")]
-pub(crate) mod footprint;
-#[cfg(feature = "store")]
 pub(crate) mod merge;
 pub(crate) mod shape;
 #[cfg(feature = "serde")]

@@ -1,7 +1,7 @@
 //! Estimates the memory of decoded values, which can be hundreds of times their encoded size.
 
-use super::{Shape, Table, TableKey, Value};
-use crate::core::types::entry::{Entry, ListQuery};
+use super::entry::{Entry, ListQuery};
+use super::value::{Shape, Table, TableKey, Value};
 
 /// Number of pairs for which a node of a `BTreeMap` has room.
 const NODE_PAIRS: usize = 11;
