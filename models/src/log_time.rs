@@ -417,6 +417,7 @@ impl ModelGroup for LogTimeModel {
         EngineBug("exact-deadline-trusts-the-lag").violates(EXACT, LOG_TIME, THREE, 2),
         EngineBug("deadline-follows-the-own-clock").violates(EXACT, LOG_TIME, THREE, 3),
         EngineBug("kept-deadline-is-a-time-of-day").violates(KEPT, LOG_TIME, THREE, 3),
+        EngineBug("kept-deadline-ignores-a-negative-lag").violates(KEPT, LOG_TIME_ALONE, ALONE, 2),
     ];
 
     fn for_search(bug: Option<EngineBug>, bounds: Bounds) -> Self {

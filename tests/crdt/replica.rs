@@ -511,7 +511,7 @@ fn inconsistent_replica_snapshot_is_rejected() {
     let second = [b"\x03k\0b\xc0\x84\x3d\x01", &author[..], &[2]].concat();
     for (part, last, what) in [
         (&coverage, 0, "an entry from a received write"),
-        (&coverage, 2, "the replica's last write among the received writes"),
+        (&coverage, 2, "no own write after the replica's last write"),
         (&second, 1, "one key for each write"),
     ] {
         let mut places = snapshot.windows(part.len()).enumerate().filter(|(_, it)| it == part);

@@ -281,3 +281,29 @@ fn copies_of_a_sole_member_refuse_calls() {
     cluster.run(1);
     cluster.assert_refused(&[1], &GET);
 }
+
+#[test]
+fn member_that_has_forgotten_crdt_writes_stops_at_each_start() {
+    let mut cluster = cluster_with_backup();
+    let write = |cluster: &Processes, key| {
+        cluster.succeed(2, &["set", "crdt-durable:sessions", key, "1"]);
+        cluster.succeed(0, &["get", "crdt-durable:sessions", key]);
+    };
+    let shell = |cluster: &Processes, line| {
+        let mut command = std::process::Command::new("sh");
+        command.args(["-ec", line]).current_dir(cluster.folder.path().join("c/n3/data/_sys"));
+        assert!(command.status().unwrap().success());
+    };
+    write(&cluster, "first");
+    cluster.kill(2);
+    shell(&cluster, "cp -a kvcrdt ../../older");
+    cluster.run(2);
+    write(&cluster, "second");
+    cluster.kill(2);
+    shell(&cluster, "rm -r kvcrdt; mv ../../older kvcrdt");
+    for _ in 0..2 {
+        cluster.run(2);
+        let (status, last_line) = cluster.ended(2);
+        assert!(!status.success() && last_line.contains("empty its data folder"), "{last_line}");
+    }
+}

@@ -181,6 +181,7 @@ async fn update_keeps_what_its_function_cannot_see() {
         ("{'a':[1],'b':{},'c':null,'d':[]}", "{'a':[],'b':[1],'c':1,'d':{'x':1}}"),
         ("[1,null,3,null]", "[2,null,3,null]"),
         ("[1,null,3]", "[9]"),
+        ("{'$plimsoll':'table','i:1':[],'i:3':3}", "[[],2,3]"),
         ("['x',BYTES,[]]", "[BYTES,[],'y']"),
         ("[{'id':1,'a':null},{'id':2,'b':null}]", "[{'id':2,'b':null},{'id':3}]"),
         ("[{'id':1,'a':null},{'id':2,'b':[]}]", "[{'id':2,'b':[],'n':1},{'id':1,'a':null,'n':1}]"),

@@ -342,7 +342,7 @@ fn conditions_are_replayed_without_a_snapshot_unless_the_cluster_was_restored() 
 
         let target = new.path().join(".plimsoll");
         let report = succeed(&folder, &["check-data", "--save-to", target.to_str().unwrap()]);
-        assert_eq!(report.contains("under a condition to owner"), is_restored, "{report}");
+        assert_eq!(report.contains("under a condition to 'owner'"), is_restored, "{report}");
         assert_eq!(succeed(&new, &["export", RAFT]), if is_restored { "" } else { all });
     }
 }

@@ -166,10 +166,11 @@ fn update_keeps_the_deadline_when_the_clock_is_set_during_it() {
         for _, it in ipairs({ raft, (assert(store.get("app:cache"))) }) do
             assert(it:set("n", 1, 3600))
             for _, seconds in ipairs({ 86400, -86400, 0 }) do
-                lasts_an_hour(assert(it:update("n", function(n)
+                assert(it:update("n", function(n)
                     move("stepped", seconds)
                     return n + 1
-                end)))
+                end))
+                lasts_an_hour(it:entry("n"))
             end
             assert(it:get("n") == 4)
         end
@@ -177,4 +178,21 @@ fn update_keeps_the_deadline_when_the_clock_is_set_during_it() {
     let computer = Computer::new();
     computer.save("client.lua", updates);
     computer.run(&format!(r#"{updates} assert(os.execute('"$PROGRAM" run client.lua'))"#));
+}
+
+#[test]
+fn import_with_a_clock_that_is_ahead_skips_no_live_entry() {
+    Computer::new().run(
+        r#"
+        assert(raft:set("old", 1))
+        assert(os.execute("mkdir ahead && cp clocks.so ahead && echo 7200 >ahead/stepped"))
+        local import = io.popen('cd ahead && "$PROGRAM" import deployments - --folder ../.plimsoll', "w")
+        for key, seconds in pairs({ live = 3600, old = -60 }) do
+            import:write(('{"key":"%s","value":2,"expires_at":%d}\n'):format(key, os.time() + seconds))
+        end
+        assert(import:close())
+        lasts_an_hour(assert(raft:entry("live")))
+        assert(raft:get("old") == 1)
+        "#,
+    );
 }

@@ -271,12 +271,18 @@ impl SavedState {
         encode_counters_by_author(writer, &state.dropped_tombstones.highest_counters);
     }
 
+    /// What a state fails to have if its replica has run from an older copy of its folder.
+    pub(crate) const NO_FORGOTTEN_WRITES: &str = "no own write after the replica's last write";
+
     /// Checks the invariants of a decoded state.
     fn check_consistency(&self, input_length: usize) -> Result<(), DecodeError> {
         let expected = |what| DecodeError { what, offset: input_length };
 
         // The counter of our own writes must match the last one in the set of received writes.
         let last_own_counter = self.state.received_writes.last(self.author());
+        if last_own_counter > self.write_counter {
+            return Err(expected(Self::NO_FORGOTTEN_WRITES));
+        }
         if last_own_counter != self.write_counter {
             return Err(expected("the replica's last write among the received writes"));
         }

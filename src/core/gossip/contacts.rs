@@ -1,7 +1,7 @@
 //! What a replica has heard from the other members since it started.
 //!
-//! `copying` decides from it when the node is ready, and `departure` when the node may stop. The
-//! safety of the replica depends on neither.
+//! `copying` decides from it when the node is ready, `departure` when the node may stop, and `quota`
+//! how much data is on its way. The safety of the replica depends on none of them.
 //!
 //! Time is counted in gossip rounds, so that a pause of this process is not taken for the silence
 //! of the others.
@@ -24,6 +24,8 @@ pub(super) struct Contacts {
     /// `age_ms` at the last message of any member.
     heard_ms: Option<u64>,
     by_member: BTreeMap<MemberId, Contact>,
+    /// Writes that others have announced or reported, and that may not have arrived.
+    pub announced: WriteIdSet,
 }
 
 /// Knowledge about one incarnation of a member.
@@ -99,6 +101,28 @@ impl Contacts {
         (contact.has_joined, contact.has_reported) = (Some(true), true);
         contact.first_writes.get_or_insert_with(|| writes.clone());
         contact.writes.insert_all(writes);
+        self.announced.insert_all(writes);
+    }
+
+    /// Estimates how many entries the others have admitted without knowing of this replica's writes.
+    ///
+    /// Missing writes alone may all replace one key, so they count only while own writes cross them.
+    pub fn count_crossing_writes(&mut self, replica: &Replica) -> u64 {
+        self.announced = self.announced.difference(replica.received_writes());
+        if self.announced.is_empty() {
+            return 0;
+        }
+        let own = replica.received_writes().of_author(replica.author());
+        let present =
+            self.by_member.values().filter(|it| self.age_ms - it.heard_ms < ABSENT_AFTER_MS);
+        let unconfirmed =
+            |it: &Contact| own.difference(&it.writes).len().min(replica.map().len() as u64);
+        let count = self.announced.len().min(present.map(unconfirmed).sum());
+        if count == 0 {
+            // Writes that were lost with their node never arrive.
+            self.announced = WriteIdSet::default();
+        }
+        count
     }
 
     /// Begins to find out which members still run.

@@ -57,6 +57,9 @@ pub(super) fn copy_state(
 
     let is_isolated = contacts.is_isolated();
     let may_find_data = !sources.is_empty() || is_any_unknown;
+    // The first member that reports may itself lag behind another.
+    let has_asked_all = searched_ms >= ABSENT_AFTER_MS
+        || !is_any_unknown && sources.iter().all(|source| source.first_writes.is_some());
     match replica.check_readable() {
         Err(ReplicaRejection::NotJoined) => {
             // If all members are here and empty, they join in a moment.
@@ -66,7 +69,7 @@ pub(super) fn copy_state(
             }
             CopyState::WaitsFor { absent, is_isolated }
         }
-        Ok(()) if has_caught_up(replica, &sources) => CopyState::Complete,
+        Ok(()) if has_asked_all && has_caught_up(replica, &sources) => CopyState::Complete,
         Ok(()) if may_find_data => CopyState::Copying,
         Ok(()) if !absent.is_empty() => CopyState::WaitsFor { absent, is_isolated },
         _ => CopyState::Complete,

@@ -23,6 +23,8 @@ const PATIENCE_MS: u64 = 12_000;
 const SILENCE_MS: u64 = 5_000;
 /// The same if all other members have left, or had confirmed everything earlier.
 const SHORT_SILENCE_MS: u64 = 1_000;
+/// Longest departure on a network that keeps up with the writes, in milliseconds.
+const SLOW_MS: u64 = 2_000;
 
 #[derive(Debug)]
 pub(super) struct Departure {
@@ -78,6 +80,10 @@ impl Departure {
         remaining == 0
             || contacts.age_ms - self.progress_ms > self.patience_ms(replica, contacts)
             || reaches!(now_ms.saturating_sub(self.started_ms), CRDT_STOP_MS_MAX)
+    }
+
+    pub const fn was_slow(&self, now_ms: u64) -> bool {
+        self.remaining == 0 && now_ms.saturating_sub(self.started_ms) > SLOW_MS
     }
 
     /// Returns the number of owed writes that no member has confirmed, and no later write has replaced.

@@ -47,6 +47,8 @@ const TOMBSTONES_PER_GC_MAX: usize = 10_000;
 pub(super) struct Disseminator {
     pub replica: Replica,
     pub copy_state: CopyState,
+    /// [`Contacts::count_crossing_writes`] in the last round.
+    pub crossing_writes: u64,
     contacts: Contacts,
     /// None until the node begins to stop.
     departure: Option<Departure>,
@@ -68,6 +70,7 @@ impl Disseminator {
         let own_id = own_member_id(&replica);
         Self {
             copy_state: CopyState::Copying,
+            crossing_writes: 0,
             contacts: Contacts::default(),
             departure: None,
             writes_at_start: replica.received_writes().clone(),
@@ -93,6 +96,7 @@ impl Disseminator {
             Incoming::Envelope(envelope) => self.handle_envelope(*envelope, context),
             // The sender announces writes that it has.
             Incoming::Hint { from, write_ids } => {
+                self.contacts.announced.insert_all(&write_ids);
                 self.pusher.request_announced_writes(from, &write_ids, &self.replica, context);
             }
             // The sender requests writes that we have announced.
@@ -164,6 +168,7 @@ impl Disseminator {
         if now_ms >= self.gossip_round_due_ms {
             self.gossip_round_due_ms = now_ms + GOSSIP_ROUND_MS;
             self.contacts.age_ms += GOSSIP_ROUND_MS;
+            self.crossing_writes = self.contacts.count_crossing_writes(&self.replica);
             if self.departure.is_some() {
                 Departure::exchange_reports(&self.replica, context);
             }
@@ -224,6 +229,10 @@ impl Disseminator {
 
     pub fn may_stop(&mut self, now_ms: u64) -> bool {
         self.departure.as_mut().is_none_or(|it| it.is_over(&self.replica, &self.contacts, now_ms))
+    }
+
+    pub fn was_departure_slow(&self, now_ms: u64) -> bool {
+        self.departure.as_ref().is_some_and(|it| it.was_slow(now_ms))
     }
 
     pub fn count_unconfirmed(&self) -> usize {

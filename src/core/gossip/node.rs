@@ -352,6 +352,13 @@ impl Node {
         self.disseminators.get(&kind).map(|it| it.copy_state.clone()).unwrap_or_default()
     }
 
+    /// Estimates the memory of the entries that other members admit at the same time, in bytes.
+    pub(super) fn crossing_bytes(&self, kind: ReplicaKind) -> u64 {
+        let Some(it) = self.disseminators.get(&kind) else { return 0 };
+        let map = it.replica.map();
+        it.crossing_writes * (map.memory_bytes / map.len().max(1) as u64)
+    }
+
     /// Begins to pass the writes on before a stop. Another call adds the writes of the meantime.
     pub(crate) fn leave(&mut self, now: Now) {
         for kind in [ReplicaKind::Volatile, ReplicaKind::Durable] {
@@ -367,6 +374,11 @@ impl Node {
             may_stop &= disseminator.may_stop(now.monotonic_ms);
         }
         may_stop
+    }
+
+    /// Returns true if other members have taken all writes after [`Node::leave`], but only slowly.
+    pub(crate) fn was_departure_slow(&self, now: Now) -> bool {
+        self.disseminators.values().all(|it| it.was_departure_slow(now.monotonic_ms))
     }
 
     /// Returns the number of writes that [`Node::leave`] has not been able to pass on.

@@ -2,6 +2,7 @@
 //!
 //! `src/core/raft/quota.rs` sets the limit. Only a local put that adds data is rejected. Deletes free
 //! memory, and a rejected merge would keep the replicas apart, so the data can be above the limit.
+//! To keep that rare, a node leaves room for the writes that others have announced.
 
 use super::{Node, ReplicaKind};
 use crate::core::crdt::Entry;
@@ -36,7 +37,8 @@ pub(crate) fn admit(
 ) -> Result<()> {
     let Some(replica) = node.replica(kind).filter(|it| it.has_joined()) else { return Ok(()) };
     let bytes = Entry::memory_bytes_of(key.as_bytes().len(), value.len(), has_ttl);
-    let (used, more) = (used_bytes(node), needed(kind, bytes));
+    let (used, more) =
+        (used_bytes(node) + needed(kind, node.crossing_bytes(kind)), needed(kind, bytes));
     if used + more <= limit
         || replica.newest_map().entry(key).is_some_and(|old| bytes <= old.memory_bytes())
     {

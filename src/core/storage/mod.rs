@@ -432,3 +432,9 @@ impl<D: Disk> SpareSegmentWriter<D> {
         wal::create_spare(&mut self.disk, self.sectors)
     }
 }
+
+/// Reason why a node stops if another member knows writes of it that it no longer has.
+#[cfg(any(feature = "gossip", feature = "raft"))]
+pub(crate) const ROLLED_BACK: &str = "this node has lost writes that it had confirmed, so its data \
+    folder is an older copy, or its disk has dropped synced writes; to replace it, empty its data \
+    folder, name the other members in cluster.membership.join_addrs, and start it again";

@@ -579,7 +579,7 @@ fn is_refusal(response: &ClientResponse) -> bool {
 fn is_replica_unavailable(response: &ClientResponse) -> bool {
     let ClientResponse::Error(error) = response else { return false };
     let reason = error.detail("reason").and_then(Value::as_str);
-    matches!(reason, Some("clock" | "not_joined" | "removed" | "superseded"))
+    matches!(reason, Some("clock" | "not_joined" | "removed" | "stopping" | "superseded"))
 }
 
 #[cfg(test)]

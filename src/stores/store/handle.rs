@@ -145,6 +145,13 @@ impl StoreHandle {
         Ok(self.shared.info.clone())
     }
 
+    #[cfg(feature = "cli")]
+    pub(crate) async fn time_of_day(
+        &self,
+    ) -> Result<Option<crate::core::types::clock::UnixMillis>> {
+        self.store()?.time_of_day().await
+    }
+
     /// Returns the value of a key, or None if the key is absent or expired.
     ///
     /// # Errors

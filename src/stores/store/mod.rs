@@ -61,6 +61,7 @@ use async_trait::async_trait;
 
 use crate::core::kv::{SessionId, SessionStamp};
 use crate::core::policy::Rights;
+use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{
     Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Version,
 };
@@ -240,6 +241,12 @@ pub trait Store: Send + Sync {
             Some(stamp) => self.transact_once(stamp, operations).await,
             None => self.transact(operations).await,
         }
+    }
+
+    /// Returns the time of day by which entries expire, or None if that is the clock of this process.
+    #[doc(hidden)]
+    async fn time_of_day(&self) -> Result<Option<UnixMillis>> {
+        Ok(None)
     }
 
     /// Stops the store's background tasks. The engine calls this once, when it shuts down.

@@ -30,6 +30,7 @@ use crate::core::kv::{
 };
 use crate::core::policy::{Permission, Rights, Subject};
 use crate::core::raft::Failure;
+use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{
     Change, Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read,
     Shapes, Version,
@@ -80,10 +81,14 @@ impl RaftStore {
     }
 
     fn in_wall_time<T: WithDeadlines>(&self, result: T) -> T {
-        result.in_wall_time(|| match self.session.access() {
+        result.in_wall_time(|| self.lag_ms())
+    }
+
+    fn lag_ms(&self) -> i64 {
+        match self.session.access() {
             ClusterAccess::Node(node) => node.lag_ms(),
             ClusterAccess::Client(client) => client.lag_ms(),
-        })
+        }
     }
 
     /// Executes an action on the cluster, and returns the reply of the state machine.
@@ -173,6 +178,14 @@ impl RaftStore {
 impl Store for RaftStore {
     fn info(&self) -> Info {
         Self::common_info()
+    }
+
+    async fn time_of_day(&self) -> Result<Option<UnixMillis>> {
+        // Log time stands still between commands, and this one changes no entry.
+        let response =
+            self.session.access().write(Command::new(Action::OpenSession), TIMEOUT).await;
+        let log_time = response.answer.map_err(|failure| failure.to_error())?.log_time;
+        Ok(Some(UnixMillis(log_time.0.saturating_add_signed(self.lag_ms()))))
     }
 
     async fn entry(&self, key: &Key) -> Result<Option<Entry>> {

@@ -19,6 +19,7 @@ use crate::adapters::sql::{
 };
 use crate::core::kv::SessionStamp;
 use crate::core::policy::Rights;
+use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{
     Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes,
     Version,
@@ -250,6 +251,14 @@ impl Store for SqlStore {
             conditional_put: self.versions.is_some(),
             transact: self.versions.is_some(),
             watch: false,
+        }
+    }
+
+    async fn time_of_day(&self) -> Result<Option<UnixMillis>> {
+        match &self.database {
+            Database::Sqlite(_) => Ok(None),
+            #[cfg(feature = "postgres")]
+            Database::Postgres(database) => database.time_of_day(&self.options.clock).await,
         }
     }
 

@@ -229,3 +229,26 @@ async fn stores_work_behind_pgbouncer_in_transaction_mode() {
     fixture.clock.advance_ms(10);
     wait_until("the cleanup has run", || fixture.value("SELECT key FROM kv_store").is_none());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL and pgbouncer"]
+async fn timeout_cancels_a_statement_behind_pgbouncer() {
+    let fixture = Fixture::empty();
+    let pooler = PgBouncer::start(&fixture, "pool_mode = transaction");
+    open_with(fixture.patient_database(), fixture.options()).await.unwrap();
+    let statement_timeout = std::time::Duration::from_secs(2);
+    let options =
+        PostgresOptions { port: pooler.port, statement_timeout, ..fixture.postgres_options() };
+    let store = open_with(PostgresDatabase::open(options), fixture.options()).await.unwrap();
+    let commit = fixture.begin("UPDATE kv_store_revision SET revision = 1").await;
+    for _ in 0..2 {
+        let error = store.set("k", 1, None).await.unwrap_err();
+        assert_eq!(
+            (error.kind(), error.outcome()),
+            (ErrorKind::Timeout, Some(Outcome::None)),
+            "{error}"
+        );
+    }
+    commit.await;
+    assert_eq!(store.has("k").await, Ok(false));
+}

@@ -154,7 +154,7 @@ async fn run_once(pool: &Pool, mut lease: Lease, query: &Query) -> Result<Answer
 async fn cancel_statement(
     pool: &Pool,
     token: &CancelToken,
-    mut statement: Pin<&mut impl Future<Output = Result<Answer, Failure>>>,
+    statement: Pin<&mut impl Future<Output = Result<Answer, Failure>>>,
 ) -> Result<Answer, Failure> {
     let send_cancellation = async {
         if let Ok(connector) = pool.connector() {
@@ -162,13 +162,9 @@ async fn cancel_statement(
         }
     };
     // The server does not confirm a cancellation, so keep waiting for the statement's response.
-    let response = async {
-        tokio::select! {
-            result = &mut statement => result,
-            () = send_cancellation => statement.as_mut().await,
-        }
-    };
-    match timeout(pool.options().connect_timeout, response).await {
+    let limit = pool.options().connect_timeout;
+    let (response, _) = tokio::join!(timeout(limit, statement), timeout(limit, send_cancellation));
+    match response {
         Ok(result) => result.map_err(Failure::after_cancel),
         Err(_timed_out) => Err(Failure::no_response()),
     }

@@ -112,7 +112,7 @@ impl Connector {
     /// Asks the server to cancel the statement that is running on a connection.
     pub(super) async fn cancel(&self, token: &CancelToken) {
         // The server does not confirm a cancellation. The result of the statement shows whether it worked.
-        let _ = token.cancel_query(self.tls.clone()).await;
+        let _ = super::cancel::cancel(&self.config, &self.tls, token).await;
     }
 }
 

@@ -28,6 +28,7 @@
 //! be unlogged.
 
 mod access;
+mod cancel;
 mod chain;
 mod connection;
 mod describe;
@@ -88,6 +89,12 @@ impl PostgresDatabase {
             background: Background::new(),
             call_permits: LanePermits::new(POSTGRES_ACCESSES_MAX),
         })
+    }
+
+    pub(crate) async fn time_of_day(&self, clock: &super::SqlClock) -> Result<Option<UnixMillis>> {
+        let query = Query::read(statements::select_now(), vec![Box::new(clock.clone())]);
+        let answer = self.run_query(query).await?;
+        answer.rows.first().map(|row| column(row, 0).map(super::from_bigint)).transpose()
     }
 
     /// Connects to the server to report configuration problems early.

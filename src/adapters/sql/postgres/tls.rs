@@ -222,7 +222,7 @@ impl ServerCertVerifier for Verifier {
 }
 
 impl MakeTlsConnect<Socket> for Tls {
-    type Stream = Encrypted;
+    type Stream = Encrypted<Socket>;
     type TlsConnect = Handshake;
     type Error = io::Error;
 
@@ -235,7 +235,7 @@ impl MakeTlsConnect<Socket> for Tls {
             // A Unix socket has no host name. This placeholder is never compared with a certificate.
             Err(_) => ServerName::IpAddress(IpAddr::V4(Ipv4Addr::from([0, 0, 0, 0]))),
         };
-        Ok(Handshake { connector: self.connector.clone(), name })
+        Ok(Handshake { connector: self.connector.clone(), name, waits_for_peer: false })
     }
 }
 
@@ -243,51 +243,65 @@ impl MakeTlsConnect<Socket> for Tls {
 pub(super) struct Handshake {
     connector: TlsConnector,
     name: ServerName<'static>,
+    /// As in [`Stream`].
+    pub(super) waits_for_peer: bool,
 }
 
-impl TlsConnect<Socket> for Handshake {
-    type Stream = Encrypted;
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> TlsConnect<S> for Handshake {
+    type Stream = Encrypted<S>;
     type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<Encrypted>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = io::Result<Encrypted<S>>> + Send>>;
 
-    fn connect(self, socket: Socket) -> Self::Future {
-        Box::pin(async move { self.connector.connect(self.name, socket).await.map(Encrypted) })
+    fn connect(self, socket: S) -> Self::Future {
+        let Self { connector, name, waits_for_peer } = self;
+        Box::pin(async move {
+            Ok(Stream { inner: connector.connect(name, socket).await?, waits_for_peer })
+        })
     }
 }
 
-/// Encrypted connection to the server.
-pub(super) struct Encrypted(tokio_rustls::client::TlsStream<Socket>);
+type Encrypted<S> = Stream<tokio_rustls::client::TlsStream<S>>;
 
-impl tokio_postgres::tls::TlsStream for Encrypted {
+/// Connection to the server, as the client library gets it.
+pub(super) struct Stream<S> {
+    pub(super) inner: S,
+    /// True if a shutdown sends nothing, and waits until the other side has closed the connection.
+    pub(super) waits_for_peer: bool,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> tokio_postgres::tls::TlsStream for Encrypted<S> {
     fn channel_binding(&self) -> ChannelBinding {
         ChannelBinding::none()
     }
 }
 
-impl AsyncRead for Encrypted {
+impl<S: AsyncRead + Unpin> AsyncRead for Stream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, buffer)
+        Pin::new(&mut self.inner).poll_read(context, buffer)
     }
 }
 
-impl AsyncWrite for Encrypted {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
+        Pin::new(&mut self.inner).poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
+        Pin::new(&mut self.inner).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
+        if self.waits_for_peer {
+            return self.poll_read(context, &mut ReadBuf::new(&mut [0]));
+        }
+        Pin::new(&mut self.inner).poll_shutdown(context)
     }
 }

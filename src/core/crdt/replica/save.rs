@@ -88,6 +88,12 @@ impl Replica {
         Some((newest.last_record_number, newest.encode_snapshot()))
     }
 
+    /// Returns true if the replica has received writes of its own that it does not remember.
+    #[cfg(feature = "node")]
+    pub(crate) fn has_forgotten_writes(&self) -> bool {
+        self.state.received_writes.last(self.author()) > self.write_counter
+    }
+
     /// Returns the map with the writes that are not on disk yet.
     #[cfg(feature = "node")]
     pub(crate) const fn newest_map(&self) -> &super::LwwMap {

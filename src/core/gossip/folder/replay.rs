@@ -48,6 +48,9 @@ impl FolderContents {
         }
 
         let log = replay(recovered, own_id, clock_bound_ms).map_err(|error| {
+            if error.what == SavedState::NO_FORGOTTEN_WRITES {
+                return Error::unavailable(crate::core::storage::ROLLED_BACK).with_retryable(false);
+            }
             Error::internal(format!("cannot read the durable replica: {error}"))
         })?;
         Ok(Self { metadata, log })

@@ -15,17 +15,13 @@ use super::{Node, Role};
 use crate::core::raft::log::Log;
 use crate::core::raft::message::Body;
 use crate::core::raft::{Now, RaftId};
+use crate::core::storage::ROLLED_BACK;
 use crate::core::types::clock::UnixMillis;
 
 /// Election timeouts without a leader after which a node no longer insists on its priority.
 ///
 /// That is enough time for two campaigns of its own.
 const PRIORITY_TIMEOUTS: usize = 4;
-
-/// Reason why a node stops if another member knows log entries of it that it no longer has.
-const ROLLED_BACK: &str = "this node has lost log entries that it had confirmed, so its data \
-    folder is an older copy, or its disk has dropped synced writes; to replace it, empty its data \
-    folder, name the other members in cluster.membership.join_addrs, and start it again";
 
 /// Term, role and leader of a node at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

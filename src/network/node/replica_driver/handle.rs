@@ -161,6 +161,10 @@ impl CrdtHandle {
         match received {
             Ok(Ok(written)) => Ok(written),
             Ok(Err(Refusal::Full(error))) => Err(not_executed(error)),
+            Ok(Err(Refusal::Stopping)) => {
+                let error = Error::unavailable(MemberStatus::PASSES_WRITES_ON);
+                Err(not_executed(error.with_detail("reason", "stopping")))
+            }
             Ok(Err(Refusal::Replica(rejection))) => {
                 Err(not_executed(self.explain(kind, rejection)))
             }

@@ -26,7 +26,7 @@ use super::disk::ReplicaDisk;
 use super::durability::DurabilityDecisions;
 use super::events::EventLogger;
 use super::handle::Request;
-use super::writes::PendingWrites;
+use super::writes::{PendingWrites, Refusal};
 use super::{Context, TaskChannels};
 use crate::core::gossip::folder::{DiskEvent, Progress};
 use crate::core::gossip::{Node, Peer};
@@ -65,6 +65,7 @@ pub(super) struct ReplicaDriver {
     stage: Stage,
     /// True once the node has been told that it will stop.
     is_leaving: bool,
+    refuses_writes: bool,
     /// Dropping these senders wakes the callers that wait until the writes are passed on.
     waiting_for_departure: Vec<oneshot::Sender<()>>,
 }
@@ -88,6 +89,7 @@ impl ReplicaDriver {
             last_write_ms: None,
             stage: Stage::Serving,
             is_leaving: false,
+            refuses_writes: false,
             waiting_for_departure: Vec::new(),
             context,
             channels,
@@ -136,6 +138,14 @@ impl ReplicaDriver {
         loop {
             self.report_quota();
             self.process_output();
+            // Other members would ignore its next writes as duplicates.
+            if super::REPLICA_KINDS
+                .iter()
+                .flat_map(|kind| self.gossip_node.replica(*kind))
+                .any(|it| it.has_forgotten_writes())
+            {
+                return Err(crate::core::storage::ROLLED_BACK.to_owned());
+            }
             if self.continue_shutdown(self.now()) {
                 return self.finish_writes().await;
             }
@@ -201,6 +211,9 @@ impl ReplicaDriver {
 
     fn handle_request(&mut self, request: Request, now: Now) {
         match request {
+            Request::Write(write) if self.refuses_writes => {
+                _ = write.result_sender.send(Err(Refusal::Stopping))
+            }
             Request::Write(write) => {
                 self.last_write_ms = Some(now.monotonic_ms);
                 self.execute_within_quota(write, now);

@@ -47,6 +47,7 @@ impl WriteAction {
 pub(super) enum Refusal {
     Replica(ReplicaRejection),
     Full(Error),
+    Stopping,
 }
 
 pub(super) type ResultSender = oneshot::Sender<Result<WriteResult, Refusal>>;

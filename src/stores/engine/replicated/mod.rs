@@ -17,6 +17,7 @@ use super::supervised::{Call, PATIENCE, SupervisedNode};
 use crate::core::kv::{SessionId, SessionStamp};
 use crate::core::policy::Rights;
 use crate::core::supervisor::Role;
+use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{
     Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Version,
 };
@@ -187,6 +188,16 @@ impl Store for ReplicatedStore {
             Kind::Raft => RaftStore::common_info(),
             Kind::Crdt { durable } => CrdtStore::common_info(durable),
         }
+    }
+
+    async fn time_of_day(&self) -> Result<Option<UnixMillis>> {
+        let read = |source| async move {
+            match source {
+                Source::Node(route) => self.store_on(&route).await.time_of_day().await,
+                Source::Files(_) | Source::Empty => Ok(None),
+            }
+        };
+        self.reading(read).await
     }
 
     async fn entry(&self, key: &Key) -> Result<Option<Entry>> {

@@ -12,7 +12,7 @@
 //! If a copy stops early, the user can continue from the cursor that the command printed last on standard
 //! error. Each entry is written completely or not at all, and copying an entry twice does no harm.
 
-use super::endpoint::{ConvertedEntry, Endpoint, Item, Opened};
+use super::endpoint::{ConvertedEntry, Endpoint, Item, Opened, TargetClock};
 use super::entries;
 use crate::core::types::clock::{Clock, UnixMillis};
 use crate::core::types::error::{Error, ErrorKind, Result};
@@ -31,7 +31,7 @@ pub async fn copy(args: CopyArgs) -> Result<Exit> {
     let mut copy = Copy {
         source: opened.open_endpoint(&args.from).await?,
         target: opened.open_endpoint(&args.to).await?,
-        clock: RawWallClock,
+        clock: TargetClock::default(),
         is_dry_run: args.dry_run,
         progress: Progress { cursor, ..Progress::default() },
     };
@@ -65,7 +65,7 @@ fn check_endpoints(engine: &Plimsoll, args: &CopyArgs) -> Result<()> {
 struct Copy {
     source: Endpoint,
     target: Endpoint,
-    clock: RawWallClock,
+    clock: TargetClock,
     is_dry_run: bool,
     progress: Progress,
 }
@@ -75,6 +75,7 @@ struct Copy {
 struct Progress {
     copied: usize,
     expiring: usize,
+    expired: usize,
     replaced: usize,
     cursor: Vec<u8>,
     /// Cursor that skips the entry at which the copy failed, if the target cannot store that entry.
@@ -106,7 +107,8 @@ impl Copy {
     }
 
     async fn copy_item(&mut self, item: &Item) -> Result<()> {
-        if item.expires_at.is_some_and(|deadline| deadline <= self.clock.now()) {
+        if self.clock.has_expired(item, &self.target).await? {
+            self.progress.expired += 1;
             return Ok(());
         }
         let converted = self.target.convert(item)?;
@@ -127,7 +129,7 @@ impl Copy {
         let Some(found) = self.target.read(written).await? else {
             // The entry may have expired since the write.
             return match expires_at {
-                Some(deadline) if deadline <= self.clock.now() => Ok(()),
+                Some(deadline) if deadline <= RawWallClock.now() => Ok(()),
                 _ => Err(copy_differs("the entry is missing")),
             };
         };
@@ -143,8 +145,14 @@ impl Copy {
     }
 
     fn report(&self, args: &CopyArgs, result: Result<()>) -> Result<Exit> {
-        let Progress { copied, expiring, replaced, .. } = self.progress;
+        let Progress { copied, expiring, expired, replaced, .. } = self.progress;
         let (from, to) = (&args.from, &args.to);
+        if expired > 0 {
+            output::warning(&format!(
+                "skipped {} of {from} as expired by the clock of {to}",
+                entries(expired)
+            ));
+        }
         if let Err(error) = result {
             output::progress(&self.progress.message(self.is_dry_run));
             // The caller prints the error with the failed key below this hint.

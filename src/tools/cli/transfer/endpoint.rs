@@ -85,6 +85,25 @@ pub(super) enum Endpoint {
     Namespace(Namespace),
 }
 
+/// Decides which entries have expired. The clock of this host may be ahead, so the target has to agree.
+#[derive(Default)]
+pub(super) struct TargetClock {
+    /// Milliseconds by which the target is behind this host. None until an entry seems to have expired.
+    behind_ms: Option<u64>,
+}
+
+impl TargetClock {
+    pub async fn has_expired(&mut self, item: &Item, target: &Endpoint) -> Result<bool> {
+        let now = RawWallClock.now();
+        let Some(deadline) = item.expires_at.filter(|it| *it <= now) else { return Ok(false) };
+        if let (None, Endpoint::Store(store)) = (self.behind_ms, target) {
+            self.behind_ms =
+                Some(now.0.saturating_sub(store.time_of_day().await?.unwrap_or(now).0));
+        }
+        Ok(deadline.after(self.behind_ms.unwrap_or(0)) <= now)
+    }
+}
+
 /// Entry of a store or of a `KV` namespace.
 pub(super) struct Item {
     pub key: Bytes,

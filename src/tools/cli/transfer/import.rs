@@ -11,14 +11,12 @@ use std::path::Path;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 
-use super::endpoint::{ConvertedEntry, Endpoint, Opened};
+use super::endpoint::{ConvertedEntry, Endpoint, Opened, TargetClock};
 use super::lines::Lines;
 use super::{Meter, entries};
-use crate::core::types::clock::Clock as _;
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX, TRANSACTION_BYTES_MAX};
 use crate::core::types::value::Value;
-use crate::stores::store::RawWallClock;
 use crate::tools::cli::args::ImportArgs;
 use crate::tools::cli::{Exit, inherited, output};
 
@@ -68,6 +66,7 @@ fn open(path: &Path) -> io::Result<Box<dyn io::Read>> {
 struct Import {
     /// Entries that are not written yet, by key, with the numbers of their lines.
     window: BTreeMap<Bytes, (usize, ConvertedEntry)>,
+    clock: TargetClock,
     written: usize,
     expired: usize,
     other_deadlines: usize,
@@ -85,7 +84,7 @@ impl Import {
     async fn run(&mut self, mut lines: Lines, target: &Endpoint) -> Result<()> {
         let mut meter = Meter::default();
         loop {
-            let has_more = self.fill_window(&mut lines, target);
+            let has_more = self.fill_window(&mut lines, target).await;
             // The lines before a wrong one are written, wherever the window starts.
             self.write_window(target).await?;
             if !has_more.map_err(|error| error.context(format_args!("line {}", lines.number)))? {
@@ -96,11 +95,11 @@ impl Import {
     }
 
     /// Returns false at the end of the input.
-    fn fill_window(&mut self, lines: &mut Lines, target: &Endpoint) -> Result<bool> {
+    async fn fill_window(&mut self, lines: &mut Lines, target: &Endpoint) -> Result<bool> {
         let mut bytes = 0;
         while self.window.len() < PAGE_ITEMS_MAX && bytes < PAGE_BYTES_MAX {
             let Some(item) = lines.next_item()? else { return Ok(false) };
-            if item.expires_at.is_some_and(|deadline| deadline <= RawWallClock.now()) {
+            if self.clock.has_expired(&item, target).await? {
                 self.expired += 1;
                 continue;
             }

@@ -114,24 +114,24 @@ impl Run {
             return Err(STOP_PASSES_WRITES_ON.broken(details));
         }
 
-        // The node misses a durable write, so both of its replicas have something to copy.
-        self.shared.try_padded_write(staying[0], ReplicaKind::Durable, padding_bytes).await;
-        sleep(Duration::from_secs(1)).await;
+        // The node misses a write to each replica. The member that has them may be the last to respond.
+        for kind in REPLICA_KINDS {
+            self.shared.try_padded_write(staying[0], kind, padding_bytes).await;
+        }
         let was_down = !self.is_up(host);
-        let copies = REPLICA_KINDS.map(|kind| {
-            (
-                kind,
-                staying
-                    .iter()
-                    .chain(&stopping[1..])
-                    .map(|it| self.writes_at(&[*it], kind))
-                    .collect::<Vec<_>>(),
-            )
-        });
-        self.until_ready(host).await?;
-        for (kind, copies) in copies {
-            let own = self.writes_at(&[host], kind);
-            if was_down && !copies.iter().any(|copy| copy.is_subset(&own)) {
+        let copies = REPLICA_KINDS.map(|kind| (kind, self.writes_at(&staying[..1], kind)));
+        self.shared.lock().pause(staying[0]);
+        if was_down {
+            self.shared.start_node(host);
+        }
+        sleep(Duration::from_millis(self.rng.below(PAUSE_MS_MAX))).await;
+        let is_ready = self.replicas_of(host).is_some_and(|replicas| replicas.is_ready());
+        self.shared.lock().resume(staying[0]);
+        if !is_ready {
+            self.until_ready(host).await?;
+        }
+        for (kind, copy) in copies {
+            if was_down && !copy.is_subset(&self.writes_at(&[host], kind)) {
                 let details = format!("{name} is ready, but lacks {} writes", kind.as_str());
                 return Err(READY_AFTER_COPYING.broken(details));
             }

@@ -12,6 +12,7 @@ mod part;
 
 use std::collections::BTreeMap;
 
+use super::shape::implies_list;
 use super::{Shape, Table, TableKey, Value};
 pub(crate) use part::Part;
 
@@ -226,7 +227,9 @@ impl<'a> Sight<'a> {
             }
         }
         let has_only_items = members.shapes.values().all(|it| *it != Shape::Null);
-        members.finish(is_same && new.is_list() && has_only_items && !has_positions(stored))
+        // A table with gaps is a map only for that reason, and a list again when they are closed.
+        let is_marked_as_map = stored.table().is_some_and(implies_list);
+        members.finish(new.is_list() && has_only_items && !is_marked_as_map)
     }
 
     /// Returns the name under which a member is stored, and removes it from `unseen`. Go ignores its case.

@@ -1,7 +1,9 @@
 //! The clean stop: waits until other members have this node's writes, and says how many they lack.
 //!
 //! The wait has two parts, which share one time limit. During the first, the node serves all calls.
-//! The second follows the close of the request queue, and covers the writes of the meantime.
+//! The second follows the close of the request queue, and covers the writes of the meantime. If the
+//! first part was slow, these would be slow too. The node then passes them on before it closes, and
+//! refuses only further CRDT writes.
 
 use super::ReplicaDriver;
 use crate::core::types::clock::Now;
@@ -38,6 +40,14 @@ impl ReplicaDriver {
             }
         }
         if !self.gossip_node.may_stop(now) {
+            return false;
+        }
+        if !self.waiting_for_departure.is_empty()
+            && !self.refuses_writes
+            && self.gossip_node.was_departure_slow(now)
+        {
+            self.refuses_writes = true;
+            self.gossip_node.leave(now);
             return false;
         }
         self.waiting_for_departure.clear();
