@@ -295,6 +295,13 @@ impl Holder {
         self.advance(now_ms);
     }
 
+    /// Returns how long a read may delay the next renewal, or None if the holder needs its result.
+    #[cfg(feature = "sql")]
+    pub(crate) fn patience_for_read_ms(&self, now_ms: u64) -> Option<u64> {
+        matches!((self.phase, self.known), (Phase::Held { .. }, Known::Own(_)))
+            .then(|| (self.confirmed_ms + self.ttl_ms / 2).saturating_sub(now_ms))
+    }
+
     /// Takes a report of the watch.
     pub fn hint(&mut self, hint: Hint) {
         // For a holder that waits, the renewals of another one are no news.

@@ -676,3 +676,15 @@ fn replica_panics_on_an_earlier_member_list() {
 fn replica_panics_on_two_member_lists_of_one_epoch() {
     pair().0.set_list(list(0, &[1]), NOW);
 }
+
+#[test]
+fn member_that_starts_with_a_clock_far_ahead_destroys_no_value() {
+    let (mut one, other) = pair();
+    one.put(&key("a"), value(1), plimsoll::Ttl::from_ms(1_800_000).unwrap(), NOW).unwrap();
+    let ahead = Now { wall: NOW.wall.after(3_600_000), ..NOW };
+    let mut one = Replica::resume(start(1, 2, 2), kept_of(&one));
+    one.handle_tick(ahead);
+    one.handle(other.digest(MemberId(1), NOW).unwrap(), ahead);
+    one.handle_tick(ahead);
+    assert_eq!(shown(&one, "a", NOW), Some(1.into()));
+}

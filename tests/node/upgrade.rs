@@ -326,10 +326,14 @@ fn counter_stays_exact_while_nodes_move_from_the_last_release_and_back() {
     let mut cluster = Processes::made();
     cluster.with(&old).run_all();
     cluster.serves();
-    let (nodes, secret) = (cluster.client_options(0).addresses.join(","), cluster.secret_file());
-    let options = ["--cluster", &nodes, "--secret-file", secret.to_str().unwrap()];
-    let workers =
-        [&old, NEW].map(|it| Worker::start(it, cluster.folder.path(), "deployments", &options));
+    let (nodes, secret) = (cluster.client_options(0).addresses, cluster.secret_file());
+    let config = format!(
+        "{{version: '1.0', namespace: app, entries: [{{name: s, kind: store.kv.raft, namespace: deployments}}],
+          cluster: {{enabled: true, secret_file: {secret:?}, membership: {{join_addrs: {nodes:?}}}, raft: {{role: client}}}}}}"
+    );
+    std::fs::write(cluster.folder.path().join("client.yaml"), config).unwrap();
+    let options = ["--config", "client.yaml"];
+    let workers = [&old, NEW].map(|it| Worker::start(it, cluster.folder.path(), "app:s", &options));
     for (node, program) in [(0, NEW), (1, NEW), (2, NEW), (0, &old)] {
         cluster.kill(node);
         cluster.with(program).run(node);

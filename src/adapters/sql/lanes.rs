@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lane {
     Ordinary,
-    /// Calls that keep or release a lock.
+    /// Calls that keep a lock. A release can wait, and many at once would delay the renewals.
     Urgent,
 }
 

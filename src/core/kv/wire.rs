@@ -40,7 +40,7 @@ pub(crate) const SHAPES_FORMAT: u8 = 2;
 /// Format version that adds puts with a deadline. A cluster switches to it for the first such put.
 pub(crate) const DEADLINES_FORMAT: u8 = 3;
 /// Format version that adds puts which keep a deadline. Only requests have them, so no cluster switches.
-pub(crate) const KEPT_DEADLINES_FORMAT: u8 = 4;
+pub(crate) const KEPT_DEADLINES_FORMAT: u8 = DEADLINES_FORMAT + 1;
 /// Newest format version that this release knows.
 pub const NEWEST_FORMAT: u8 = KEPT_DEADLINES_FORMAT;
 

@@ -95,7 +95,9 @@ pub(crate) fn read_whole_backup(bytes: &Bytes) -> Result<(Bytes, Vec<ReplicaEntr
 }
 
 /// Encodes the live entries of a readable replica on demand, so that one part is in memory at a time.
-pub(crate) fn replica_parts(replica: Replica, now: UnixMillis) -> impl Iterator<Item = Bytes> {
+pub(crate) fn replica_parts(replica: Replica) -> impl Iterator<Item = Bytes> {
+    // The wall clock may be ahead, but the replica has compared this time with other clocks.
+    let now = replica.map().expiry_clock();
     let mut start = Bound::<QualifiedKey>::Unbounded;
     std::iter::from_fn(move || {
         let (mut part, mut last) = (Writer::new(), None);

@@ -263,6 +263,10 @@ impl Replica {
         // (1, 2, 3, ...), so that other replicas can notice a gap.
         let timestamp = self.next_stamp(now)?;
         self.write_counter += 1;
+        if self.state.map.expiry_clock() == UnixMillis(0) {
+            // The replica knows no other clock, and has just trusted its own for the timestamp.
+            self.state.map.advance(now.wall);
+        }
 
         let deadline = ttl.map(|ttl| self.deadline_after(ttl));
         Ok(match value {
@@ -437,6 +441,12 @@ impl Replica {
             self.state.map.set_back(now.wall);
         }
         if now.wall <= last_expiry_time {
+            return;
+        }
+
+        // Computers often start with a wrong clock. Until another one is known, reads only hide values.
+        let is_starting = last_expiry_time == UnixMillis(0) && !self.state.is_only_member();
+        if is_starting && !self.peer_clocks.is_any_known(now) {
             return;
         }
 

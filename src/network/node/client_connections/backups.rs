@@ -51,7 +51,7 @@ impl RunningRequest {
             Err(error) if error.kind() == ErrorKind::Invalid => return self.send_parts(None).await,
             Err(error) => return Ok(ClientResponse::Error(error)),
         };
-        self.send_parts(replica_parts(replica, crdt.wall())).await
+        self.send_parts(replica_parts(replica)).await
     }
 
     async fn send_parts(&self, parts: impl IntoIterator<Item = Bytes>) -> LastResponse {

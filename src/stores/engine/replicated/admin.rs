@@ -10,7 +10,6 @@ use crate::core::gossip::ReplicaKind::{Durable, Volatile};
 use crate::core::kv::StateMachine;
 use crate::core::raft::BootstrapStatus;
 use crate::core::supervisor::Role;
-use crate::core::types::clock::Clock as _;
 use crate::core::types::error::{Error, Result};
 use crate::core::types::keyspace::Keyspace;
 use crate::network::client::Backup;
@@ -20,7 +19,7 @@ use crate::network::protocol::{NodeStatus, Phase};
 use crate::stores::engine::backup::Chunks;
 use crate::stores::engine::supervised::PATIENCE;
 use crate::stores::engine::{Plimsoll, boxed};
-use crate::stores::store::{RawWallClock, SavedStore};
+use crate::stores::store::SavedStore;
 
 /// Time in which the supervisor notices that the process with the node has ended.
 const NOTICE_TIME: Duration = Duration::from_millis(200);
@@ -82,7 +81,7 @@ impl Plimsoll {
 
 async fn backup_part(source: Source, is_replica: bool) -> Result<Option<Chunks>> {
     let of_machine = |it: StateMachine| Box::new(it.for_backup().snapshot_parts());
-    let of_replica = |it| Box::new(replica_parts(it, RawWallClock.now()));
+    let of_replica = |it| Box::new(replica_parts(it));
     let chunks: Chunks = match source {
         Source::Empty if is_replica => Box::new(std::iter::empty()),
         Source::Empty => of_machine(StateMachine::new(0)),

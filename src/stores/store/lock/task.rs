@@ -83,7 +83,7 @@ impl Task {
             let read_since_ms = (request == Request::Read).then(|| self.shared.now_ms());
             let call = self.call(request, &value, in_doubt.as_ref());
             #[cfg(feature = "sql")]
-            let call = self.lane(request).scope(call);
+            let call = self.in_lane(request, call);
             let (answer, entry, error) = match call.await {
                 Ok((answer, entry)) => (answer, entry, None),
                 Err(error) => match answer_for_error(request, &error) {
@@ -112,13 +112,32 @@ impl Task {
         }
     }
 
-    /// Returns the lane of a call. A holder makes one call at a time, so its reads are urgent too.
+    /// Lets the calls that keep a lock in an SQL store pass all others.
+    ///
+    /// Many holders look at their entries all the time, so such a read waits its turn. But a holder
+    /// makes one call at a time, and gives the read up for its renewal.
     #[cfg(feature = "sql")]
-    fn lane(&self, request: Request) -> Lane {
-        let is_waiting =
-            self.shared.state.borrow().holder.phase(self.shared.now_ms()) == Phase::Waiting;
-        let is_renewal = matches!(request, Request::Put(Condition::Version(_)));
-        if is_waiting && !is_renewal { Lane::Ordinary } else { Lane::Urgent }
+    async fn in_lane<T>(
+        &self,
+        request: Request,
+        call: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let now_ms = self.shared.now_ms();
+        let (phase, patience_ms) = {
+            let holder = &self.shared.state.borrow().holder;
+            (holder.phase(now_ms), holder.patience_for_read_ms(now_ms))
+        };
+        match (request, patience_ms, phase) {
+            _ if self.store.backend() != Backend::Sql => call.await,
+            (Request::Read, Some(ms), _) => {
+                let result = tokio::time::timeout(std::time::Duration::from_millis(ms), call).await;
+                result.map_err(|_| Error::timeout("the store is busy").with_retryable(true))?
+            }
+            (Request::Put(Condition::Version(_)), ..) | (.., Phase::Held { .. }) => {
+                Lane::Urgent.scope(call).await
+            }
+            _ => call.await,
+        }
     }
 
     /// Returns the answer, and the entry that the call has written or found.

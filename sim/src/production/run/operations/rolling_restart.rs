@@ -85,6 +85,16 @@ impl Run {
             for host in &members[1..] {
                 self.until_ready(*host).await?;
             }
+        } else {
+            // The last node stops with a write that nobody can take, and has to count it.
+            members[1..]
+                .iter()
+                .for_each(|host| self.shared.crash_host(*host, DataLoss::AllUnsynced));
+            sleep(Duration::from_secs(1)).await;
+            self.shared.try_replica_write(members[0], ReplicaKind::Volatile).await;
+            self.shared.lock().host_mut(members[0]).close_node();
+            self.expect_stops_to_end().await?;
+            self.run_cluster_briefly().await?;
         }
         Ok(())
     }
@@ -108,7 +118,10 @@ impl Run {
         staying.iter().for_each(|other| self.shared.lock().resume(*other));
         self.expect_stops_to_end().await?;
 
-        let lost = written.difference(&self.writes_at(staying, ReplicaKind::Volatile)).len();
+        // The first node to stop may be back by now, and have taken the writes from the second.
+        let running =
+            Vec::from_iter(staying.iter().chain(stopping).copied().filter(|it| self.is_up(*it)));
+        let lost = written.difference(&self.writes_at(&running, ReplicaKind::Volatile)).len();
         if lost > 0 {
             let details = format!("{name} has stopped, and the other members lack {lost} writes");
             return Err(STOP_PASSES_WRITES_ON.broken(details));
