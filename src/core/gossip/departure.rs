@@ -82,8 +82,11 @@ impl Departure {
             || reaches!(now_ms.saturating_sub(self.started_ms), CRDT_STOP_MS_MAX)
     }
 
-    pub const fn was_slow(&self, now_ms: u64) -> bool {
-        self.remaining == 0 && now_ms.saturating_sub(self.started_ms) > SLOW_MS
+    /// Returns true if a member responds, but takes the writes only slowly.
+    pub fn is_slow(&self, replica: &Replica, contacts: &Contacts, now_ms: u64) -> bool {
+        self.remaining > 0
+            && now_ms.saturating_sub(self.started_ms) > SLOW_MS
+            && self.patience_ms(replica, contacts) == PATIENCE_MS
     }
 
     /// Returns the number of owed writes that no member has confirmed, and no later write has replaced.

@@ -231,8 +231,8 @@ impl Disseminator {
         self.departure.as_mut().is_none_or(|it| it.is_over(&self.replica, &self.contacts, now_ms))
     }
 
-    pub fn was_departure_slow(&self, now_ms: u64) -> bool {
-        self.departure.as_ref().is_some_and(|it| it.was_slow(now_ms))
+    pub fn is_departure_slow(&self, now_ms: u64) -> bool {
+        self.departure.as_ref().is_some_and(|it| it.is_slow(&self.replica, &self.contacts, now_ms))
     }
 
     pub fn count_unconfirmed(&self) -> usize {

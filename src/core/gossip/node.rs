@@ -376,9 +376,9 @@ impl Node {
         may_stop
     }
 
-    /// Returns true if other members have taken all writes after [`Node::leave`], but only slowly.
-    pub(crate) fn was_departure_slow(&self, now: Now) -> bool {
-        self.disseminators.values().all(|it| it.was_departure_slow(now.monotonic_ms))
+    /// Returns true if other members take the writes only slowly after [`Node::leave`].
+    pub(crate) fn is_departure_slow(&self, now: Now) -> bool {
+        self.disseminators.values().any(|it| it.is_departure_slow(now.monotonic_ms))
     }
 
     /// Returns the number of writes that [`Node::leave`] has not been able to pass on.

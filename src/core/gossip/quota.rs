@@ -119,6 +119,28 @@ mod tests {
         }
     }
 
+    #[test]
+    fn announced_writes_take_room_only_while_own_writes_cross_them() {
+        use crate::core::crdt::{Author, WriteId};
+        let (kind, value) = (ReplicaKind::Volatile, Encoded::new(&true.into()).unwrap());
+        let mut node = start(kind);
+        for key in ["s\0a", "s\0b", "s\0c"] {
+            node.put(kind, &QualifiedKey::from_checked(key), value.clone(), None, at(1)).unwrap();
+        }
+        let replica = node.replica(kind).unwrap();
+        let mut contacts = crate::core::gossip::contacts::Contacts::default();
+        let mut message = replica.report_request(MemberId(1), at(1));
+        let author = Author { member: MemberId(2), ..message.from };
+        message.from = author;
+        contacts.record_message(&message);
+        for counter in 1..=5 {
+            contacts.announced.insert(WriteId { author, counter });
+            assert_eq!(contacts.count_crossing_writes(replica), counter.min(3));
+        }
+        contacts.record_writes(author, replica.received_writes());
+        assert_eq!(contacts.count_crossing_writes(replica), 0);
+    }
+
     #[cfg(deliberate_bugs)]
     #[test]
     fn every_mutant_is_caught() {

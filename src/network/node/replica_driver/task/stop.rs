@@ -2,8 +2,8 @@
 //!
 //! The wait has two parts, which share one time limit. During the first, the node serves all calls.
 //! The second follows the close of the request queue, and covers the writes of the meantime. If the
-//! first part was slow, these would be slow too. The node then passes them on before it closes, and
-//! refuses only further CRDT writes.
+//! first part is slow, these would pile up. The node then refuses further CRDT writes, and passes all
+//! earlier ones on while it still serves the other calls.
 
 use super::ReplicaDriver;
 use crate::core::types::clock::Now;
@@ -40,14 +40,10 @@ impl ReplicaDriver {
             }
         }
         if !self.gossip_node.may_stop(now) {
-            return false;
-        }
-        if !self.waiting_for_departure.is_empty()
-            && !self.refuses_writes
-            && self.gossip_node.was_departure_slow(now)
-        {
-            self.refuses_writes = true;
-            self.gossip_node.leave(now);
+            if !self.refuses_writes && self.gossip_node.is_departure_slow(now) {
+                self.refuses_writes = true;
+                self.gossip_node.leave(now);
+            }
             return false;
         }
         self.waiting_for_departure.clear();
