@@ -1,7 +1,7 @@
 //! Lets the calls that keep a lock pass the other calls of a process.
 //!
 //! A renewal that waited behind a burst of writes would lose its lock. So each queue in front of a
-//! database has two lanes. The lane belongs to the caller's task, because the layers between a lock
+//! database has lanes. The lane belongs to the caller's task, because the layers between a lock
 //! and its table treat a renewal like any other put.
 
 use std::sync::Arc;
@@ -13,6 +13,8 @@ pub(crate) enum Lane {
     Ordinary,
     /// Calls that keep a lock. A release can wait, and many at once would delay the renewals.
     Urgent,
+    /// Reads with which holders look at their entries. Hundreds of locks keep this lane full.
+    Polling,
 }
 
 tokio::task_local! {
@@ -30,17 +32,17 @@ impl Lane {
     }
 }
 
-/// Limit on concurrent calls that applies to each lane separately.
+/// Limit on concurrent calls that applies to each lane separately. Polling gets half of it.
 #[derive(Debug)]
-pub(super) struct LanePermits([Arc<Semaphore>; 2]);
+pub(super) struct LanePermits([Arc<Semaphore>; 3]);
 
 impl LanePermits {
     pub(super) fn new(permits: usize) -> Self {
-        Self([(); 2].map(|()| Arc::new(Semaphore::new(permits))))
+        Self([permits, permits, permits.div_ceil(2)].map(|it| Arc::new(Semaphore::new(it))))
     }
 
     /// Returns the permits of the caller's lane.
     pub(super) fn current(&self) -> Arc<Semaphore> {
-        Arc::clone(&self.0[usize::from(Lane::current() == Lane::Urgent)])
+        Arc::clone(&self.0[Lane::current() as usize])
     }
 }

@@ -17,7 +17,7 @@ use super::{Fixture, name, ttl_ms};
 use crate::support::wait::eventually;
 
 /// Relays as many messages of clients as the returned number says, and then drops them in silence.
-fn relay(server_port: u16) -> (u16, Arc<AtomicIsize>) {
+fn relay(server_port: u16, delay: Duration) -> (u16, Arc<AtomicIsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     let left = Arc::new(AtomicIsize::new(isize::MAX));
@@ -36,6 +36,7 @@ fn relay(server_port: u16) -> (u16, Arc<AtomicIsize>) {
                     let length = u32::from_be_bytes(*header.last_chunk().unwrap());
                     let mut body = vec![0; length as usize - 4];
                     client.read_exact(&mut body)?;
+                    std::thread::sleep(delay);
                     if left.fetch_sub(1, Ordering::SeqCst) > 0 {
                         server.write_all(&[header, body].concat())?;
                     }
@@ -54,7 +55,7 @@ async fn client_that_is_cut_off_after_any_message_holds_no_lock() {
     let fixture = Fixture::empty();
     let other = open_with(fixture.patient_database(), fixture.options()).await.unwrap();
     for (messages, cleans) in (1..=5).flat_map(|messages| [(messages, false), (messages, true)]) {
-        let (port, left) = relay(fixture.server.port());
+        let (port, left) = relay(fixture.server.port(), Duration::ZERO);
         let connect_timeout = Duration::from_secs(600);
         let server = PostgresOptions { port, connect_timeout, ..fixture.postgres_options() };
         let cleanup_interval = cleans.then_some(Duration::from_millis(20));
@@ -114,6 +115,27 @@ async fn renewal_passes_a_burst_of_writes() {
         }
     };
     tokio::join!(run(true), run(false));
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn calls_pass_the_reads_of_many_held_locks() {
+    const LOCKS: isize = 100;
+    let fixture = Fixture::empty();
+    let (port, left) = relay(fixture.server.port(), Duration::from_millis(5));
+    let connect_timeout = Duration::from_secs(600);
+    let mut server = PostgresOptions { port, connect_timeout, ..fixture.postgres_options() };
+    server.pool.max_open = 2;
+    let store = open_with(PostgresDatabase::open(server), fixture.options()).await.unwrap();
+    let options = LockOptions::default().ttl(connect_timeout);
+    let take = async |key: isize| store.lock(&key.to_string(), options.clone()).await.unwrap();
+    let locks = join_all((0..LOCKS).map(take)).await;
+    // Each read takes several messages, and the queue has one of nearly every lock.
+    let before = left.load(Ordering::SeqCst);
+    assert!(store.delete("0", None).await.unwrap() && store.has("1").await.unwrap());
+    let messages = before - left.load(Ordering::SeqCst);
+    assert!(messages < 2 * LOCKS, "two calls have waited for {messages} messages");
+    eventually("the loss", async || (!locks[0].is_held()).then_some(())).await;
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@
 //!    statement is then canceled.
 //! 3. Waiting for a connection ends after `connect_timeout`. Nothing has been sent in this case.
 //! 4. At most `max_open` calls of a lane have a connection or wait for the next one. The others wait in
-//!    front of the pool, where calls of the other lane pass them.
+//!    front of the pool, where calls of other lanes pass them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};

@@ -114,7 +114,7 @@ impl Task {
 
     /// Lets the calls that keep a lock in an SQL store pass all others.
     ///
-    /// Many holders look at their entries all the time, so such a read waits its turn. But a holder
+    /// Many holders look at their entries all the time, so all calls pass such a read. But a holder
     /// makes one call at a time, and gives the read up for its renewal.
     #[cfg(feature = "sql")]
     async fn in_lane<T>(
@@ -130,6 +130,7 @@ impl Task {
         match (request, patience_ms, phase) {
             _ if self.store.backend() != Backend::Sql => call.await,
             (Request::Read, Some(ms), _) => {
+                let call = Lane::Polling.scope(call);
                 let result = tokio::time::timeout(std::time::Duration::from_millis(ms), call).await;
                 result.map_err(|_| Error::timeout("the store is busy").with_retryable(true))?
             }
