@@ -9,8 +9,7 @@ use crate::support::processes::{PATIENCE, Processes};
 use crate::support::program::{Signal, ended, plimsoll, run};
 
 /// Starts three nodes whose store `app:sessions` is volatile.
-fn cluster() -> Processes {
-    let mut processes = Processes::made();
+fn cluster(mut processes: Processes) -> Processes {
     for node in 0..3 {
         processes.edit(node, |text| text.replace("durable: true", "durable: false"));
     }
@@ -49,7 +48,7 @@ fn readyz_says(processes: &Processes, node: usize, part: &str) {
 
 #[test]
 fn rolling_restart_that_waits_for_readiness_keeps_a_volatile_store() {
-    let mut processes = cluster();
+    let mut processes = cluster(Processes::made());
     let large = "x".repeat(100_000);
     for node in 0..3 {
         assert!(processes.cli_at([node], &["set", "crdt:sessions", &node.to_string(), &large]).0);
@@ -74,7 +73,7 @@ fn rolling_restart_that_waits_for_readiness_keeps_a_volatile_store() {
 
 #[test]
 fn two_empty_replicas_become_ready_and_name_the_missing_member() {
-    let mut processes = cluster();
+    let mut processes = cluster(Processes::made());
     (0..3).for_each(|node| processes.kill(node));
     (0..2).for_each(|node| processes.run(node));
     (0..2).for_each(|node| readyz_says(&processes, node, "200 OK"));
@@ -89,7 +88,7 @@ fn two_empty_replicas_become_ready_and_name_the_missing_member() {
 
 #[test]
 fn ending_program_serves_other_processes_and_counts_its_unconfirmed_writes() {
-    let mut processes = cluster();
+    let mut processes = cluster(Processes::made());
     processes.kill(0);
     let script = r#"
         local sessions, time = assert(require("store").get("app:sessions")), require("time")
@@ -111,4 +110,24 @@ fn ending_program_serves_other_processes_and_counts_its_unconfirmed_writes() {
     assert_eq!(late.code, 0, "{}", late.stderr);
     let ran = ended(program);
     assert!(ran.code == 0 && ran.stderr.contains("confirmed 8 of the writes"), "{}", ran.stderr);
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc/net/tcp")]
+fn slow_stop_refuses_new_writes_and_passes_the_others_on() {
+    let (runtime, mut processes) = (tokio::runtime::Runtime::new().unwrap(), Processes::made());
+    let links = processes.link(runtime.handle());
+    let mut processes = cluster(processes);
+    links.hold([(0, 1), (0, 2)]);
+    prints(&processes, 0, &["set", "crdt:sessions", "early", "kept"], "true");
+    processes.signal(0, Signal::TERM);
+    processes.wait(PATIENCE, || {
+        // The pushes of another member show that it runs.
+        processes.cli_at([1], &["set", "crdt:sessions", "other", "1"]);
+        let (is_done, text) = processes.cli_at([0], &["set", "crdt:sessions", "late", "1"]);
+        (!is_done && text.contains("writes on, and then stops")).then_some(()).ok_or(text)
+    });
+    links.heal();
+    assert!(processes.ended(0).0.success());
+    prints(&processes, 1, &["get", "crdt:sessions", "early"], "kept");
 }

@@ -126,16 +126,20 @@ fn report_and_salvage_are_true_after_damage_anywhere() {
     old.apply(2, UnixMillis(1), &Command::new(Action::Write { write, make_room: false }));
     let mut restored = old.into_restored(8);
     restored.skip_to_revision(1 << 50);
-    for _ in 0..5 {
+    // Only the log can give the restore away if that snapshot is gone without a trace.
+    let mut lone_logs = 0;
+    for _ in 0..20 {
         let written = write_folder(&mut random, restored.clone());
         for (what, disk) in damaged_copies(&written.disk, &mut random) {
             let (intact, mut report) = read_intact(&disk).unwrap();
+            lone_logs += usize::from(report.lost == [1..=1] && report.damaged_snapshot.is_none());
             assert!(
                 !SalvagedMachine::new(intact, &mut report, 9, None).unwrap().starts_empty,
                 "{what}"
             );
         }
     }
+    assert!(lone_logs > 0);
     assert!(kinds_of_loss.is_superset(&[(true, false), (true, true), (false, false)].into()));
 }
 
