@@ -100,16 +100,23 @@ impl CrdtHandle {
         timeout: Duration,
     ) -> Result<WriteResult> {
         let deadline = Instant::now() + timeout;
-        let loses_shape = value.has_shape() && !self.has_switched_within(timeout / 2).await;
+        let loses_shape = value.has_shape() && !self.has_switched_within(timeout / 2).await?;
         let value = if loses_shape { value.without_shape() } else { value };
         self.write(kind, key, WriteAction::Put(value, ttl), time_left(deadline)).await
     }
 
     /// Returns true if the cluster has the newest format. Waits for a switch that is about to happen.
-    async fn has_switched_within(&self, time_limit: Duration) -> bool {
+    async fn has_switched_within(&self, time_limit: Duration) -> Result<bool> {
         let mut phase = self.format_phase.clone();
         _ = timeout(time_limit, phase.wait_for(|phase| *phase != FormatPhase::Expected)).await;
-        matches!(*self.format_phase.borrow(), FormatPhase::Switched(_))
+        match *self.format_phase.borrow() {
+            FormatPhase::Switched(_) => Ok(true),
+            FormatPhase::Mixed => Ok(false),
+            FormatPhase::Expected => Err(Error::unavailable(
+                "the node keeps nulls, empty lists and bytes only after it has heard from a leader; try again",
+            )
+            .with_outcome(Outcome::None)),
+        }
     }
 
     /// Deletes a key. The deletion is replicated even if this node's replica does not have the key.
