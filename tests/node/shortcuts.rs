@@ -48,7 +48,8 @@ fn closed_folder_is_free_and_replays_a_log_of_several_steps() {
         let active = mutant::SHORTCUTS.iter().copied().find(|it| mutant::is_active(it));
         runtime.on_thread_start(move || mutant::set(active));
     }
-    runtime.enable_all().build().unwrap().block_on(write_and_close_twice());
+    // The test goes on as soon as it can, before tasks that are left in the background.
+    runtime.event_interval(1).enable_all().build().unwrap().block_on(write_and_close_twice());
 }
 
 async fn write_and_close_twice() {

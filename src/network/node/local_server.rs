@@ -1,7 +1,8 @@
 //! Serves the other processes of this computer that use the node's configuration.
 //!
 //! Such a process may end at any time, and another one takes over. When it closes in order, the
-//! server says goodbye on each connection, so that no write is left with an unknown outcome.
+//! server says goodbye on each connection, so that no write is left with an unknown outcome. The node
+//! stops before the clients have read that: a paused client would else delay the next node, and cost locks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,15 +19,17 @@ use crate::adapters::transport::{Greeting, Role, local};
 use crate::core::gossip::ReplicaKind;
 use crate::core::types::limits::CONNECTIONS_MAX;
 
-/// Time for which a closing server waits for its running requests and for its clients.
+/// Time for which a closing server waits for its running requests, and then again for its clients.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which the first clients wait until the CRDT replicas of a starting node are ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Server on a Unix socket. Dropping it closes all connections.
 pub(crate) struct LocalServer {
-    /// True once the server closes. The task that accepts and each connection have a receiver.
+    /// True once the server closes. Each task that still needs the node has a receiver.
     is_closing: watch::Sender<bool>,
+    /// Each connection has one of these permits.
+    permits: Arc<Semaphore>,
     task: OwnedTask,
 }
 
@@ -35,11 +38,13 @@ impl LocalServer {
         let (is_closing, mut receiver) = watch::channel(false);
         let greeting =
             Greeting { role: Role::Peer, cluster: None, id: None, name, address: String::new() };
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let (sender, free) = (is_closing.clone(), Arc::clone(&permits));
         let task = OwnedTask::spawn(async move {
             let mut connections = Vec::new();
             tokio::select! {
                 biased;
-                () = accept(&listener, &node, &greeting, receiver.clone(), &mut connections) => {}
+                () = accept(&listener, &node, &greeting, sender, free, &mut connections) => {}
                 _ = receiver.wait_for(|is_closing| *is_closing) => {}
                 // The socket of a failed node would keep other processes from starting a new one.
                 () = node.closed() => {}
@@ -48,13 +53,18 @@ impl LocalServer {
             // The connections end with this task.
             std::future::pending::<()>().await;
         });
-        Self { is_closing, task }
+        Self { is_closing, permits, task }
     }
 
-    /// Removes the socket, answers the running requests, and ends the connections.
+    /// Removes the socket, and answers the running requests.
     pub(crate) async fn close(&self) {
         self.is_closing.send_replace(true);
         _ = timeout(GOODBYE_TIMEOUT, self.is_closing.closed()).await;
+    }
+
+    /// Gives the clients time to read their goodbye, and ends the connections.
+    pub(crate) async fn linger(&self) {
+        _ = timeout(GOODBYE_TIMEOUT, self.permits.acquire_many(CONNECTIONS_MAX as u32)).await;
         self.task.abort();
     }
 }
@@ -79,7 +89,8 @@ async fn accept(
     listener: &local::Listener,
     node: &NodeHandle,
     greeting: &Greeting,
-    is_closing: watch::Receiver<bool>,
+    is_closing: watch::Sender<bool>,
+    permits: Arc<Semaphore>,
     connections: &mut Vec<OwnedTask>,
 ) {
     let replicas_are_ready = async {
@@ -88,21 +99,24 @@ async fn accept(
     };
     _ = timeout(READY_TIMEOUT, replicas_are_ready).await;
 
-    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
         let Ok(stream) = listener.accept().await else {
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let (node, greeting, mut is_closing) = (node.clone(), greeting.clone(), is_closing.clone());
+        let (node, greeting, is_closing) = (node.clone(), greeting.clone(), is_closing.clone());
         connections.retain(|task| !task.is_finished());
         connections.push(OwnedTask::spawn(async move {
             // A process that only tests whether the socket is served sends no handshake.
             if let Ok(connection) = local::accept(stream, &greeting, HANDSHAKE_TIMEOUT).await {
-                let closing = async { _ = is_closing.wait_for(|is_closing| *is_closing).await };
+                let mut is_closing = is_closing.subscribe();
+                let closing = async move {
+                    _ = is_closing.wait_for(|is_closing| *is_closing).await;
+                    is_closing
+                };
                 serve(node, None, connection.sender, connection.receiver, closing).await;
             }
-            drop((permit, is_closing));
+            drop(permit);
         }));
     }
 }
@@ -157,7 +171,9 @@ mod tests {
         let patience = Duration::from_secs(15);
         let _silent = local::connect(&socket, &greeting, patience).await.unwrap();
         assert!(start.elapsed() >= READY_TIMEOUT);
-        timeout(patience, server.close()).await.expect("the server gives up on the client");
+        server.close().await;
+        assert!(server.is_closing.is_closed(), "the client keeps the node");
+        timeout(patience, server.linger()).await.expect("the server gives up on the client");
         assert!(start.elapsed() >= READY_TIMEOUT + GOODBYE_TIMEOUT);
     }
 }

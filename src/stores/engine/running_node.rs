@@ -159,6 +159,13 @@ impl RunningNode {
         }
         self.node.close().await;
     }
+
+    /// After the close, waits briefly until the other processes have learned of it.
+    pub(super) async fn linger(&self) {
+        if let Some(server) = &self.local_server {
+            server.linger().await;
+        }
+    }
 }
 
 /// Stops a node that has lost a folder, and restores its lock files. Ends with the node.

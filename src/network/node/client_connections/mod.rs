@@ -58,13 +58,15 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Serves a client until the connection ends. After `closing`, it starts no further request.
 ///
+/// The output of `closing` is dropped as soon as the connection no longer needs the node.
+///
 /// With `members`, the client may reach other clusters too, so it learns if this one was restored.
 pub(super) async fn serve(
     node: NodeHandle,
     members: Option<tokio::sync::watch::Receiver<ClusterMembers>>,
     sender: FrameSender,
     receiver: FrameReceiver,
-    closing: impl Future<Output = ()>,
+    closing: impl Future,
 ) {
     // The metrics count this connection as open until we return.
     let metrics = Arc::clone(&node.metrics);
@@ -148,11 +150,7 @@ impl<'a, 'node> ClientConnection<'a, 'node> {
     }
 
     /// Receives requests until the connection ends.
-    async fn receive_requests(
-        mut self,
-        mut receiver: FrameReceiver,
-        closing: impl Future<Output = ()>,
-    ) {
+    async fn receive_requests(mut self, mut receiver: FrameReceiver, closing: impl Future) {
         let mut closing = pin!(closing);
         // Returning closes the connection.
         let mut silence = pin!(sleep_until(Instant::now() + SILENCE_TIMEOUT));
@@ -168,7 +166,7 @@ impl<'a, 'node> ClientConnection<'a, 'node> {
                     }
                     continue;
                 }
-                () = &mut closing => return self.say_goodbye(receiver).await,
+                keeps_node = &mut closing => return self.say_goodbye(receiver, keeps_node).await,
                 received = receiver.receive() => received,
                 // Even an idle client sends keepalives, so a silent client is gone.
                 () = &mut silence => {
@@ -190,9 +188,10 @@ impl<'a, 'node> ClientConnection<'a, 'node> {
     }
 
     /// Answers the running requests, and tells the client that it may send the others elsewhere.
-    async fn say_goodbye(&self, mut receiver: FrameReceiver) {
+    async fn say_goodbye(&self, mut receiver: FrameReceiver, keeps_node: impl Sized) {
         let _all_permits =
             self.request_permits.acquire_many(limit!(CLIENT_REQUESTS_MAX) as u32).await;
+        drop(keeps_node);
         let stopped = ClientResponse::Failed(Failure::without_effect(FailureReason::Stopped));
         _ = self.responses.send(GOODBYE_ID, stopped).await;
         // Let the client close. A failed write could make it give up before it has read this.

@@ -81,7 +81,12 @@ impl ReplicatedStore {
         let explain = |error| folders.explain_damage(error);
         Ok(match self.kind {
             Kind::Raft => {
-                match self.node.saved_machine.get_or_load(read_machine).await.map_err(explain)? {
+                let saved = match self.node.saved_machine.get_or_load(read_machine).await {
+                    // A member that has just joined has no state yet. Its node reports real damage.
+                    Err(_) if !self.node.is_standalone() => SavedMachine::Shared,
+                    result => result.map_err(explain)?,
+                };
+                match saved {
                     SavedMachine::Unfounded => self.node.is_standalone().then_some(Source::Empty),
                     SavedMachine::Whole(machine) => {
                         Some(Source::Files(SavedStore::Raft(machine, keyspace)))

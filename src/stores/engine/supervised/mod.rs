@@ -305,7 +305,14 @@ impl State {
             return Some(Err(engine_closed()));
         }
         let has_failed = failures.is_some_and(|failures| failures != self.failure.1);
-        (has_failed || self.supervisor.rejects_calls()).then(|| Err(self.failure.0.clone()))
+        let error = &self.failure.0;
+        (has_failed || self.supervisor.rejects_calls()).then(|| match error.kind() {
+            // A later start may succeed, so the watches and locks of a running program have to go on.
+            ErrorKind::Internal if self.supervisor.role().is_some() => {
+                Err(Error::unavailable(error.message()))
+            }
+            _ => Err(error.clone()),
+        })
     }
 
     /// Returns None if the read has to wait.

@@ -29,11 +29,15 @@ struct Task {
     /// Holder of the folder that is known to serve this process, and the client for it.
     server: Option<(String, Arc<OpenNode>)>,
     claim: Option<ServerClaim>,
+    /// Task that keeps the connections of the last node until their clients have left.
+    lingering: Option<JoinHandle<()>>,
 }
 
 pub(super) fn spawn(node: Arc<SupervisedNode>) -> JoinHandle<()> {
     node.change(|state| state.has_task = true);
-    tokio::spawn(Task { node, own: None, known: None, server: None, claim: None }.run())
+    tokio::spawn(
+        Task { node, own: None, known: None, server: None, claim: None, lingering: None }.run(),
+    )
 }
 
 impl Task {
@@ -56,6 +60,10 @@ impl Task {
         let data = self.running().map(|it| it.node.handle().published().borrow().machine.clone());
         _ = self.stop().await;
         self.node.change(|state| state.route = None);
+        self.claim = None;
+        if let Some(lingering) = self.lingering.take() {
+            _ = lingering.await;
+        }
         if let Some(data) = data {
             spawn_blocking(move || drop(data));
         }
@@ -174,10 +182,6 @@ impl Task {
         }
         if needs_known_folder {
             tracing::warn!(target: "plimsoll::node", node = options.name, %error, "cannot take over");
-            // The next start may succeed, so watches and locks have to go on.
-            if error.kind() == ErrorKind::Internal {
-                return Err(Error::unavailable(error.message()));
-            }
         }
         Err(error)
     }
@@ -186,6 +190,12 @@ impl Task {
         let Some(own) = self.own.take() else { return Ok(Report::Left) };
         let has_failed = own.has_stopped();
         own.close().await;
+        let closed = Arc::clone(&own);
+        self.lingering = Some(tokio::spawn(async move {
+            if let Some(running) = &closed.running {
+                running.linger().await;
+            }
+        }));
         match own.node().filter(|_| has_failed) {
             Some(node) => Err(Error::unavailable(format!(
                 "the node has stopped: {}",
