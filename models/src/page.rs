@@ -35,11 +35,13 @@ pub fn draw<G: ModelGroup>(
         event.changes = changes;
     }
     let sentence = |event: &Event| format!("{} {}", event.lane, event.text).trim().to_owned();
-    let outcome = |event: &Event| {
+    let state = |event: &Event| {
         let changes =
             event.changes.iter().map(|(lane, name, value)| format!("{lane} {name}: {value}"));
-        let changes = Vec::from_iter(changes).join("; ");
-        let result = if changes.is_empty() { changes } else { format!(", which leaves {changes}") };
+        Some(Vec::from_iter(changes).join("; ")).filter(|it| !it.is_empty())
+    };
+    let outcome = |event: &Event| {
+        let result = state(event).map(|it| format!(", which leaves {it}")).unwrap_or_default();
         format!("in {}, {}{result}", event.time, sentence(event))
     };
 
@@ -58,7 +60,7 @@ pub fn draw<G: ModelGroup>(
         event.is_guilty = true;
         let from = (position as u64, event.time.clone());
         why.bars.push(Bar { text: sentence(event), to: Some(from.clone()), from });
-        why.reasons.push(outcome(event));
+        why.reasons.extend(state(event).map(|it| format!("{} leaves {it}", event.time)));
     }
     why.reasons.push(format!("that contradicts the invariant: {meaning}"));
     let faults =

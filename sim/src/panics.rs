@@ -82,7 +82,7 @@ pub(crate) fn violation(panic: &(dyn Any + Send), node: Option<u8>) -> Violation
 }
 
 /// Returns the message of a panic.
-fn panic_message(panic: &(dyn Any + Send)) -> &str {
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
     if let Some(literal) = panic.downcast_ref::<&str>() {
         literal
     } else if let Some(formatted) = panic.downcast_ref::<String>() {

@@ -333,7 +333,11 @@ pub(crate) fn in_new_thread<T: Send>(
                 simulate()
             });
         let thread = thread.expect("failed to spawn the simulation thread");
-        thread.join().expect("a simulated run catches its own panics")
+        thread.join().unwrap_or_else(|panic| {
+            // A run catches its own panics. This one has no report, and the hook prints nothing.
+            eprintln!("error: a bug in the simulator: {}", crate::panics::panic_message(&*panic));
+            std::panic::resume_unwind(panic)
+        })
     })
 }
 

@@ -65,11 +65,14 @@ pub(super) struct Options {
     /// Enable one deliberate bug after the other, and print how many seeds it takes to find each.
     #[arg(long, conflicts_with = "mutant")]
     pub mutants: bool,
+    /// With --mutants: try only a part of the bugs, such as 2/3 for the second of three parts.
+    #[arg(long, requires = "mutants", value_parser = parse_part)]
+    pub part: Option<(usize, usize)>,
     /// Run each seed only once. By default, each seed runs twice to check determinism.
     #[arg(long)]
     once: bool,
     /// Print how often each fault and notable event, such as a change of leader, occurred. Fail if
-    /// any of them never occurred.
+    /// any of them never occurred, or if a kind of call of the programs never met a kind of fault.
     #[arg(long)]
     pub coverage: bool,
     /// Replay a schedule. Without madsim, also a script whose name ends with .script, or an address
@@ -161,6 +164,12 @@ impl Options {
     }
 }
 
+fn parse_part(text: &str) -> Result<(usize, usize), String> {
+    let numbers = text.split_once('/').and_then(|it| it.0.parse().ok().zip(it.1.parse().ok()));
+    let numbers = numbers.filter(|(part, parts)| (1..=*parts).contains(part));
+    numbers.ok_or_else(|| format!("{text:?} is not a part, such as 2/3"))
+}
+
 /// Parses a duration such as `90s`, `10m` or `2h`.
 fn parse_duration(text: &str) -> Result<Duration, String> {
     let error = || format!("{text:?} is not a duration, such as 90s, 10m or 2h");
@@ -179,6 +188,14 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn parts_count_from_one() {
+        assert_eq!(
+            ["3/3", "0/3", "4/3", "3"].map(|it| parse_part(it).ok()),
+            [Some((3, 3)), None, None, None]
+        );
+    }
 
     #[test]
     fn durations_have_a_unit() {

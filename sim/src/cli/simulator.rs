@@ -178,8 +178,10 @@ pub(super) fn search_for_bugs<S: Simulator, Jobs: Iterator<Item = S::Job> + Send
     bugs: &[&'static str],
     jobs_for: impl Fn(&'static str) -> (Jobs, &'static str),
 ) -> ExitCode {
+    let (part, parts) = simulator.options().part.unwrap_or((1, 1));
+    let bugs = bugs.iter().skip(part - 1).step_by(parts);
     if simulator.options().list {
-        let visible = bugs.iter().filter(|bug| S::INVISIBLE_BUGS.iter().all(|it| it.name != **bug));
+        let visible = bugs.filter(|bug| S::INVISIBLE_BUGS.iter().all(|it| it.name != **bug));
         // The reader may be `head`, which does not wait for the end.
         let _ = writeln!(io::stdout(), "{}", Vec::from_iter(visible.copied()).join("\n"));
         return ExitCode::SUCCESS;
@@ -226,6 +228,10 @@ fn first_catch<S: Simulator>(
         let label = label(simulator, &job, &format!(" --mutant {bug:?}"));
         let report = watched(options, label, Duration::ZERO, || S::run(&job, &with_bug));
         let Err(violation) = S::outcome(&report).result else { return true };
+        if violation.details.contains(" panicked at sim") {
+            eprintln!("error: the simulator itself fails in {}: {violation}", S::name(&job));
+            return false;
+        }
         // A run that also fails without the bug shows nothing about the bug.
         let control = S::run(&job, &RunOptions::default());
         if let Err(violation) = S::outcome(&control).result {

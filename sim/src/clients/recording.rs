@@ -141,7 +141,10 @@ impl ClientHistory {
     ///
     /// Call this once for each command, not once for each node.
     pub fn record_command(&mut self, applied: &AppliedCommand, epoch: u64) -> Execution {
-        self.recorder.applied(applied, epoch)
+        // A write of the leader itself begins a call, which needs a time like any other.
+        let (before, execution) = (self.call_count(), self.recorder.applied(applied, epoch));
+        self.event_times.extend(std::iter::repeat_n(self.now, self.call_count() - before));
+        execution
     }
 
     /// Records a disaster recovery, which rebuilds the cluster from one surviving node.

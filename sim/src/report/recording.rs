@@ -139,6 +139,9 @@ impl Recording {
             shown.reverse();
             self.rank(shown, SHOWN_MAX_WITHOUT_FAILURE);
         }
+        for row in &mut self.rows {
+            row.text = text_after_lane(row).to_owned();
+        }
         Page { events: self.rows, ..page }
     }
 
@@ -246,6 +249,9 @@ impl Recording {
                 self.latest(1, |_, row| numbers_after(&row.text, "as revision") == [revision]),
             );
         }
+        for number in numbers_after(headline, "update") {
+            found.extend(self.latest(20, |_, row| numbers_after(&row.text, "update") == [number]));
+        }
         // Each client of a node numbers its own watches.
         let client = numbers_after(headline, "of client");
         for word in ["holder", "watch"] {
@@ -287,14 +293,8 @@ impl Recording {
         let mut why = Contradiction::default();
         for &at in witnesses {
             let row = &self.rows[at];
-            let subject = if row.text.contains(&row.lane) && self.events[at].node.is_none() {
-                ""
-            } else {
-                &row.lane
-            };
-            let text = format!("{subject} {}", row.text);
+            let text = format!("{} {}", row.lane, text_after_lane(row));
             why.bars.push(bar(&text, self.events[at].time));
-            why.reasons.push(format!("at {}, {}", row.time, text.trim()));
         }
         why.bars.push(bar("the check fails", end));
         why.reasons.push(match witnesses {
@@ -319,6 +319,12 @@ impl Recording {
         positions.retain(|at| seen.insert(*at));
         (0..count).zip(positions).for_each(|(rank, at)| self.rows[at].rank = Some(rank));
     }
+}
+
+/// Returns the text of an event without the client that its lane already names.
+fn text_after_lane(row: &explain::Event) -> &str {
+    let text = row.text.strip_prefix(&format!("{} ", row.lane)).unwrap_or(&row.text);
+    text.strip_suffix(&format!(" ({})", row.lane)).unwrap_or(text)
 }
 
 fn changes(row: &explain::Event, is_wanted: impl Fn(&str) -> bool) -> bool {
@@ -361,7 +367,7 @@ mod tests {
     use super::*;
     use crate::promises::NO_PANIC;
 
-    fn reasons(violation: &Violation) -> Vec<String> {
+    fn page(violation: &Violation) -> Page {
         let mut recording = Recording::default();
         let snapshot = "has saved a snapshot up to index";
         let texts = [
@@ -372,6 +378,9 @@ mod tests {
             (0, "watch 1 of client 0 receives revision 5".to_owned()),
             (0, "watch 1 of client 2 receives revision 6".to_owned()),
             (0, "watch 12 of client 0 receives revision 7".to_owned()),
+            (0, "update 3 reads nothing".to_owned()),
+            (0, "update 31 reads nothing".to_owned()),
+            (0, "update 3 puts 1".to_owned()),
         ];
         for (step, (node, text)) in (1..).zip(texts) {
             let (time, importance) = (SimTime { step, at_us: step }, Importance::Major);
@@ -379,31 +388,46 @@ mod tests {
                 Event { time, node: Some(node), importance, request: None, applied_index: None };
             recording.push(event, text, None, None);
         }
-        recording.into_page(Some(violation), None, None, &Replacements::default()).why.reasons
+        for text in ["sends request 9 (client 5)", "client 5 receives the result of request 9"] {
+            let event = Event { node: None, request: Some(9), ..recording.events[9] };
+            recording.push(event, text.to_owned(), None, None);
+        }
+        recording.into_page(Some(violation), None, None, &Replacements::default())
+    }
+
+    fn bars(violation: &Violation) -> Vec<String> {
+        page(violation).why.bars.into_iter().map(|bar| bar.text).collect()
     }
 
     #[test]
-    fn headline_names_the_watch_of_one_client() {
-        let reasons = reasons(&NO_PANIC.broken("watch 1 of client 0 fails"));
+    fn headline_names_the_watch_of_one_client_and_each_step_of_an_update() {
         assert_eq!(
-            reasons[..reasons.len() - 1],
-            ["at 0.000005 s, n0 watch 1 of client 0 receives revision 5"]
+            bars(&NO_PANIC.broken("watch 1 of client 0 misses update 3"))[..3],
+            [
+                "n0 watch 1 of client 0 receives revision 5",
+                "n0 update 3 reads nothing",
+                "n0 update 3 puts 1"
+            ]
         );
     }
 
     #[test]
     fn why_shows_only_the_events_that_the_check_names() {
         let violation = NO_PANIC.broken("n1 lacks a snapshot");
-        assert_eq!(reasons(&violation).len(), 1);
+        assert_eq!(bars(&violation).len(), 1);
         let violation = violation
             .witness("n1 (disk 2) loses power or is killed")
             .witness("n1 has saved a snapshot up to index 4")
             .witness("n1 has synced");
-        let expected = [
-            "at 0.000001 s, n1 has saved a snapshot up to index 4",
-            "at 0.000004 s, n1 is killed",
-            "the check finds: n1 lacks a snapshot",
-        ];
-        assert_eq!(reasons(&violation), expected);
+        let expected = ["n1 has saved a snapshot up to index 4", "n1 is killed", "the check fails"];
+        assert_eq!(bars(&violation), expected);
+        assert_eq!(page(&violation).why.reasons, ["the check finds: n1 lacks a snapshot"]);
+    }
+
+    #[test]
+    fn line_names_its_client_once() {
+        let text = page(&NO_PANIC.broken("request 9 fails")).to_text(50);
+        let counts = text.lines().map(|line| line.matches("client 5").count());
+        assert_eq!(Vec::from_iter(counts.filter(|count| *count > 0)), [1; 4], "{text}");
     }
 }
