@@ -76,7 +76,8 @@ impl Scenario {
                 overrides::raft_options,
             )
             .aimed_at(Aim::BareMajorities),
-            build("races", "conditional writes race", RACES, overrides::contended_keys),
+            build("races", "conditional writes race", RACES, overrides::contended_keys)
+                .aimed_at(Aim::Echoes),
             build("lost-majority", "one node survives", LOST_MAJORITY, overrides::add_spare_nodes),
             build("founding", "nodes bootstrap a cluster", FOUNDING, overrides::bootstrap),
             build("everything", "all faults at once", &raft_faults, overrides::mix_all_features),

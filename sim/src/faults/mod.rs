@@ -267,6 +267,8 @@ pub(crate) enum Aim {
     Sleeps,
     /// Again and again, only a bare majority is repaired.
     BareMajorities,
+    /// Deposed leaders receive old messages again.
+    Echoes,
 }
 
 impl Rates {

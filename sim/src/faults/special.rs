@@ -17,22 +17,25 @@ pub(crate) enum Special {
     /// No further fault begins, but `node` and the nodes after it are cut off, so that a bare majority
     /// remains. The fault ends when that majority commits a write.
     BareMajority = 3,
+    /// `node` is paused and cut off for a while. When it continues, its last messages arrive once more.
+    Echo = 4,
 }
 
 impl Special {
-    pub const ALL: [Self; 3] = [Self::Sleep, Self::SetClockRight, Self::BareMajority];
+    pub const ALL: [Self; 4] = [Self::Sleep, Self::SetClockRight, Self::BareMajority, Self::Echo];
 
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Sleep => "sleep",
             Self::SetClockRight => "set-clock-right",
             Self::BareMajority => "bare-majority",
+            Self::Echo => "echo",
         }
     }
 
     pub const fn fault(self) -> Fault {
         let kind = match self {
-            Self::Sleep | Self::BareMajority => FaultKind::Pause,
+            Self::Sleep | Self::BareMajority | Self::Echo => FaultKind::Pause,
             Self::SetClockRight => FaultKind::ClockStep,
         };
         Fault::new(kind).on(self as u64)
@@ -43,15 +46,24 @@ impl Special {
     }
 
     /// Decides at random whether such a fault begins in a time slot.
-    pub fn draw(aim: Aim, node_count: u64, new_leader: Option<u8>, rng: &mut Rng) -> Option<Fault> {
-        let fault = match (aim, new_leader) {
+    pub fn draw(
+        aim: Aim,
+        node_count: u64,
+        leader: Option<u8>,
+        is_leader_new: bool,
+        rng: &mut Rng,
+    ) -> Option<Fault> {
+        let fault = match (aim, leader) {
+            (Aim::Echoes, Some(leader)) if rng.chance(10_000) => {
+                return Some(Self::Echo.fault().at(leader).lasting(rng.between(3_000, 5_000)));
+            }
             (Aim::Sleeps, _) if rng.chance(7_000) => {
                 let sleep = Self::Sleep.fault().lasting(rng.between(5_000, 10_000));
                 return Some(sleep.with_amount(rng.pick(&[0, 1, 1, 2])));
             }
             (Aim::Sleeps, _) if rng.chance(80_000) => Self::SetClockRight.fault(),
             // The logs differ most just after an election.
-            (Aim::BareMajorities, Some(leader)) if rng.chance(700_000) => {
+            (Aim::BareMajorities, Some(leader)) if is_leader_new && rng.chance(700_000) => {
                 return Some(Self::BareMajority.fault().at(leader));
             }
             (Aim::BareMajorities, _) if rng.chance(10_000) => Self::BareMajority.fault(),

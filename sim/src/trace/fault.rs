@@ -88,6 +88,9 @@ fn describe_special(special: Special, fault: Fault, f: &mut fmt::Formatter<'_>) 
         (Special::SetClockRight, _) => {
             write!(f, "the next wrong clock from {node} on is set right")
         }
+        (Special::Echo, _) => {
+            write!(f, "{node} is away for {duration:?}, and then gets its last messages again")
+        }
         (Special::BareMajority, _) => {
             write!(f, "only a bare majority, without {node}, is repaired")
         }

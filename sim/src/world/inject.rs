@@ -32,6 +32,7 @@ impl World {
 
         self.run.schedule_after(SLOT_US, Event::MaybeInjectFault);
         self.run.slots += 1;
+        self.continue_echo();
         if self.waits_for_bare_majority()? {
             return Ok(());
         }
@@ -69,6 +70,7 @@ impl World {
             Some(Special::Sleep) => return Ok(self.sleep(fault)),
             Some(Special::SetClockRight) => return Ok(self.raft_part().set_clock_right(index)),
             Some(Special::BareMajority) => return Ok(self.leave_bare_majority(index)),
+            Some(Special::Echo) => return Ok(self.begin_echo(fault)),
             None => {}
         }
 
@@ -120,7 +122,7 @@ impl World {
         Injection::Done
     }
 
-    fn schedule_end_of(&mut self, fault: Fault) {
+    pub(super) fn schedule_end_of(&mut self, fault: Fault) {
         self.run.schedule_after(fault.duration_us(), Event::EndFault(fault));
     }
 
@@ -175,7 +177,7 @@ impl World {
 
     /// Ends all injected faults, and schedules the checks of the recovery.
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
-        self.run.have_faults_ended = true;
+        (self.run.have_faults_ended, self.echo) = (true, None);
         self.run.record_text(WHOLE_CLUSTER, "all faults are repaired", HashedEvent::Repair as u64);
 
         let mut released_packets = self.network.heal();

@@ -20,12 +20,13 @@
 //!   has its own state, and borrows the run, the hosts and the network for one call. As in
 //!   production, the Raft part starts the replicas; the replica part never calls the Raft part.
 //! - `process` passes each event to its part. `inject` injects the faults, and repairs them.
-//!   `bare_majority` repairs only some nodes.
+//!   `bare_majority` repairs only some nodes, and `echo` repeats old messages.
 //! - [`script`] runs a given list of events instead of the queue. `recorder` draws a run.
 
 mod bare_majority;
 mod clock;
 mod disk_faults;
+mod echo;
 mod events;
 mod gossip_packet;
 mod host;
@@ -81,6 +82,7 @@ pub struct World {
     raft: RaftCluster,
     replicas: ReplicaCluster,
     bare_majority: Option<bare_majority::BareMajority>,
+    echo: Option<echo::Echo>,
     /// Invariants that the user has added with [`World::add_invariant`].
     custom_invariants: Vec<Box<dyn Invariant>>,
     recorder: Recorder,
@@ -111,6 +113,7 @@ impl World {
             raft: RaftCluster::new(&plan, workload),
             replicas: ReplicaCluster::new(&plan, host_count),
             bare_majority: None,
+            echo: None,
             custom_invariants: Vec::new(),
             recorder: Recorder::default(),
             after_event: |_| {},

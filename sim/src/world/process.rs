@@ -128,6 +128,9 @@ impl World {
             receiver.postpone(Event::Deliver(packet));
             return Ok(());
         }
+        if let Some(echo) = &mut self.echo {
+            echo.record(&packet);
+        }
         match packet {
             Packet::Raft(packet) => self.raft_part().receive_raft_packet(packet),
             Packet::Gossip(packet) => self.replica_part().receive_gossip(&packet),

@@ -2,10 +2,14 @@
 //!
 //! The cluster must elect a leader, finish all operations, and reach the same state on all members.
 //! It must do so even though its clocks may still show a wrong time.
+//!
+//! Then a new member replaces a follower in the quiet cluster. Under load, the next write or snapshot
+//! would free a member that is stuck.
 
 use plimsoll::raft::Node;
 
 use super::RaftPart;
+use crate::faults::{Fault, FaultKind};
 use crate::names::NodeName;
 use crate::promises::{
     CONVERGED_AFTER_HEALING, LEADER_AFTER_HEALING, Violation, check_compacted, check_idle_node,
@@ -77,7 +81,6 @@ impl RaftPart<'_> {
 
     /// Checks at the end of a run that the Raft cluster has fully recovered from all faults.
     pub(super) fn check_members_recovered(&mut self) -> Result<(), Violation> {
-        self.run.finish_part();
         for index in self.hosts.indexes() {
             let host = &mut self.hosts[index];
             let Some(node) = host.node().filter(|_| host.raft.should_be_member) else { continue };
@@ -103,6 +106,21 @@ impl RaftPart<'_> {
         self.check_all_members_are_up()?;
 
         let last_applied_index = leader_node.applied();
+        if let Some(index) = self.raft.latecomer {
+            if !self.is_voter(index) {
+                let details = format!("{} cannot join the quiet cluster", NodeName(index));
+                return Err(CONVERGED_AFTER_HEALING.broken(details));
+            }
+        } else if let Some(index) =
+            self.hosts.indexes().find(|it| *it != leader && self.tolerates_disk_loss_of(*it))
+        {
+            self.run.record_text(Some(index), "is replaced by a new member", last_applied_index);
+            self.inject_raft_fault(Fault::new(FaultKind::LostDisk).at(index).lasting(1))?;
+            self.raft.latecomer = Some(index);
+            self.run.schedule_after(2 * CATCH_UP_US, RaftEvent::ExpectSameState);
+            return Ok(());
+        }
+        self.run.finish_part();
         self.run.record_text(WHOLE_CLUSTER, "end of the run", last_applied_index);
 
         // The CRDT replicas need synchronized clocks to recover. We set the clocks only now,

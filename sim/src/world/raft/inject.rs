@@ -28,9 +28,9 @@ impl RaftPart<'_> {
         let node_count = self.hosts.len() as u64;
         let leader = self.hosts.leader();
         let is_new = |host: &u8| self.run.now_us < self.hosts[*host].raft.leader_since_us + SLOT_US;
-        let new_leader = leader.filter(is_new);
+        let is_leader_new = leader.as_ref().is_some_and(is_new);
         self.run.draw_fault(slot, |rates, rng| {
-            Special::draw(rates.aim, node_count, new_leader, rng)
+            Special::draw(rates.aim, node_count, leader, is_leader_new, rng)
                 .or_else(|| draw_slot_fault(rates, rate_factor, node_count, leader, rng))
         })
     }
@@ -59,7 +59,7 @@ impl RaftPart<'_> {
     }
 
     /// Returns true if this host runs a voter, and the other voters can continue without its disk.
-    fn tolerates_disk_loss_of(&self, index: HostIndex) -> bool {
+    pub(super) fn tolerates_disk_loss_of(&self, index: HostIndex) -> bool {
         // We only destroy the disks of voters, and not in the middle of a membership change (Raft's
         // joint consensus), when both the old and the new voters need a majority.
         let membership = &self.raft.checker.membership;

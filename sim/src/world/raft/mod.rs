@@ -62,6 +62,8 @@ pub(super) struct RaftCluster {
     pub checker: Checker,
     /// Postponed fault that will destroy all disks but one during the next election, or None.
     pending_majority_loss: Option<Fault>,
+    /// Host of the member that joins after the last write.
+    latecomer: Option<HostIndex>,
     clock_errors: ClockErrors,
     pub stability: Stability,
 }
@@ -76,6 +78,7 @@ impl RaftCluster {
             operator: Operator::default(),
             checker: Checker::default(),
             pending_majority_loss: None,
+            latecomer: None,
             clock_errors: ClockErrors::default(),
             stability: Stability::default(),
         }
