@@ -93,7 +93,7 @@ pub(crate) const NODE: &[Limit] = &[
     ("CLOCK_CHECK_TIMEOUT_MS", &[]),
     ("CONNECTIONS_MAX", &[40]),
     ("CONNECT_TIMEOUT", &[]),
-    ("CRDT_INBOX_BYTES_MAX", &[40_000, 128_000]),
+    ("CRDT_INBOX_BYTES_MAX", &[16_000, 40_000]),
     ("CRDT_INBOX_MAX", &[2, 16]),
     ("CRDT_STOP_MS_MAX", &[5_000]),
     ("DIAL_TIMEOUT", &[]),
@@ -132,8 +132,10 @@ pub(crate) const PROGRAMS: &[Limit] = &[
     ("CLIENT_SESSIONS_MAX", &[6]),
     ("CLIENT_WATCH_BYTES_MAX", &[2_000]),
     ("HISTORY_REVISIONS_MAX", &[60, 200]),
+    ("PAGE_ITEMS_MAX", &[1, 2]),
     ("REMOVALS_MAX", &[1, 2]),
     ("SEGMENT_BYTES_MIN", &[2_048]),
+    ("TRANSACTION_OPERATIONS_MAX", &[2]),
 ];
 
 /// A limit that must not exceed a fraction of another one: its name, the other one, and the divisor.

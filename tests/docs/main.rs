@@ -22,3 +22,4 @@ mod layering;
 mod limits;
 mod lock_files;
 mod msrv;
+mod simulated_calls;

@@ -17,6 +17,7 @@ use super::simulator::{
 use super::totals::Outcome;
 use crate::limits;
 use crate::production::faults::FaultKind;
+use crate::production::meetings::{self, Meetings};
 use crate::production::replica_checker::ReplicaCounts;
 use crate::production::run::has_automatic_membership;
 use crate::production::schedule::Schedule;
@@ -75,6 +76,7 @@ impl Args {
 struct Coverage {
     runs_of_programs: u64,
     faults: BTreeMap<FaultKind, u64>,
+    meetings: Meetings,
     replicas: ReplicaCounts,
     demoted_voters: u64,
     crossed_limits: ByLimit,
@@ -210,6 +212,7 @@ impl Simulator for Args {
             *coverage.faults.entry(*kind).or_default() += count;
         }
         coverage.runs_of_programs += u64::from(report.schedule.has_programs);
+        coverage.meetings.extend(&report.meetings);
         coverage.replicas.add(&report.replica_counts);
         coverage.demoted_voters += report.demoted_voters;
         limits::add(&mut coverage.crossed_limits, &report.crossed_limits);
@@ -240,6 +243,13 @@ impl Simulator for Args {
             println!("limits: {}", limits::list(&coverage.crossed_limits));
             let missing = limits::never_crossed(limits::NODE, &coverage.crossed_limits);
             gaps.extend(missing.iter().map(|limit| format!("never reached: {limit}")));
+        }
+        if self.options.coverage && coverage.runs_of_programs > 0 {
+            let (count, missing) = meetings::missing(&coverage.meetings);
+            if !self.options.json {
+                println!("calls: {} of {count} kinds have met every fault", count - missing.len());
+            }
+            gaps.extend(missing);
         }
         // A few seeds may miss a rare fault by chance.
         let is_enough = |runs, seeds| runs >= if self.options.coverage { 1 } else { seeds };

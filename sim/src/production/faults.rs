@@ -116,6 +116,10 @@ fault_kinds! {
     RemoveLockFile, report_name: "remove-lock", chance_ppm_per_100_ms: 0;
     /// The open connections of the remote programs never carry anything again, but stay open.
     SilenceConnections, report_name: "silence", chance_ppm_per_100_ms: 0;
+    /// Programs fill the quota of the Raft stores, and delete that data after a while.
+    FullStore, report_name: "full-store", chance_ppm_per_100_ms: 0;
+    /// A node returns as a founder, with an empty folder and no `join_addrs`. Later it is replaced.
+    EmptyFounder, report_name: "empty-founder", chance_ppm_per_100_ms: 0;
 }
 
 /// The rates of the scenario `programs`. It alone has the faults whose rate above is 0.
@@ -134,6 +138,10 @@ const PROGRAM_RATES: &[(FaultKind, u32)] = &[
     (FaultKind::Partition, 5_000),
     (FaultKind::CutConnections, 5_000),
     (FaultKind::SilenceConnections, 3_000),
+    (FaultKind::HangDisk, 1_500),
+    (FaultKind::ClockJump, 1_500),
+    (FaultKind::FullStore, 3_000),
+    (FaultKind::EmptyFounder, 1_500),
 ];
 
 fn usual_rates(has_programs: bool) -> Vec<(FaultKind, u32)> {

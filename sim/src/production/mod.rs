@@ -40,6 +40,7 @@ mod event_log;
 pub(crate) mod faults;
 mod hosts;
 mod lifecycle;
+pub(crate) mod meetings;
 mod membership;
 mod observer;
 mod programs;

@@ -10,6 +10,7 @@ use plimsoll::explain::Page;
 use plimsoll::limits::simulated::{self, ByLimit};
 
 use super::faults::FaultKind;
+use super::meetings::Meetings;
 use super::replica_checker::ReplicaCounts;
 use super::schedule::Schedule;
 use crate::limits::{self, Limit};
@@ -33,6 +34,7 @@ pub(crate) struct Report {
     pub real_time: Duration,
     /// Number of injected faults of each kind.
     pub fault_counts: BTreeMap<FaultKind, u64>,
+    pub meetings: Meetings,
     pub replica_counts: ReplicaCounts,
     /// Number of times that a leader demoted a voter to learner.
     pub demoted_voters: u64,
@@ -50,6 +52,7 @@ impl Report {
             simulated_time: Duration::ZERO,
             real_time: Duration::ZERO,
             fault_counts: BTreeMap::new(),
+            meetings: Meetings::new(),
             replica_counts: ReplicaCounts::default(),
             demoted_voters: 0,
             crossed_limits: ByLimit::new(),

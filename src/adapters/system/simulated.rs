@@ -31,6 +31,8 @@ pub trait System {
     ) -> Result<Pin<Box<dyn Future<Output = Result<TcpStream>> + Send>>>;
     /// Receives the `NodeOptions` of each start, to observe the node and to make its files small.
     fn prepare_node(&self, options: &mut dyn Any);
+    /// Receives a step that a call takes on the caller's task, for the report of a failure.
+    fn trace(&self, _step: &str) {}
 }
 
 /// An open file or folder. Dropping it ends its lock.

@@ -14,6 +14,8 @@ use super::key::QualifiedKey;
 use super::record::{Record, byte_string_len, encoded_len};
 use crate::core::types::codec::varint_len;
 use crate::core::types::entry::{Entry, Event, EventKind};
+#[cfg(any(feature = "node", feature = "store"))]
+use crate::core::types::limits::limit;
 use crate::core::types::limits::{HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX, exceeds};
 
 /// Changes that one command made to the entries. Cheap to clone.
@@ -111,8 +113,9 @@ impl Distance {
     }
 
     /// Returns true if the watch should move on, well before the history drops its position.
-    pub const fn is_far(self) -> bool {
-        self.revisions >= HISTORY_REVISIONS_MAX / 8 || self.bytes >= HISTORY_BYTES_MAX / 8
+    pub fn is_far(self) -> bool {
+        self.revisions >= limit!(HISTORY_REVISIONS_MAX).div_ceil(8)
+            || self.bytes >= limit!(HISTORY_BYTES_MAX).div_ceil(8)
     }
 }
 

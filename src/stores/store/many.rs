@@ -10,7 +10,7 @@ use crate::core::types::entry::{
 };
 use crate::core::types::error::{Error, Outcome, Result};
 use crate::core::types::limits::{
-    PAGE_ITEMS_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
+    PAGE_ITEMS_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, limit,
 };
 use crate::core::types::value::{Encoded, Shape, Value};
 
@@ -53,7 +53,7 @@ impl StoreHandle {
     /// A key that exists throughout appears exactly once, so the caller may write and delete meanwhile.
     #[must_use]
     pub fn items(&self, prefix: &str) -> Items {
-        let query = Some(ListQuery::new().prefix(prefix).limit(PAGE_ITEMS_MAX));
+        let query = Some(ListQuery::new().prefix(prefix).limit(limit!(PAGE_ITEMS_MAX)));
         Items { store: self.clone(), query, page: Vec::new().into_iter() }
     }
 
@@ -69,7 +69,7 @@ impl StoreHandle {
     #[doc(hidden)]
     pub async fn read_many(&self, keys: &[impl AsRef<str>]) -> Result<Vec<Read<Option<Entry>>>> {
         let mut reads = Vec::with_capacity(keys.len());
-        for batch in keys.chunks(TRANSACTION_OPERATIONS_MAX) {
+        for batch in keys.chunks(limit!(TRANSACTION_OPERATIONS_MAX)) {
             let calls = Vec::from_iter(batch.iter().map(|key| self.read(key.as_ref())));
             for read in join_all(calls).await {
                 reads.push(read?);
@@ -164,7 +164,7 @@ impl StoreHandle {
                 None => (Operation::Delete { key, if_version: None }, Shape::Implied),
             };
             self.check_operation_permissions(&operation).map_err(at_item)?;
-            let is_full = keys.len() == TRANSACTION_OPERATIONS_MAX
+            let is_full = keys.len() == limit!(TRANSACTION_OPERATIONS_MAX)
                 || batch_bytes + bytes > TRANSACTION_BYTES_MAX;
             if batches.is_empty() || is_full || keys.contains(operation.key()) {
                 batches.push(Batch::default());

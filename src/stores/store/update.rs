@@ -205,7 +205,9 @@ impl Update {
     pub async fn read(&self) -> Result<Read<Option<Entry>>> {
         loop {
             self.progress().attempt_start = self.deadline.map(|_| Instant::now());
-            match self.store.read(self.key.as_str()).await {
+            let result = self.store.read(self.key.as_str()).await;
+            trace("reads", result.as_ref().map(|it| it.found.as_ref()));
+            match result {
                 Ok(read) => {
                     let now = if IS_BROWSER { UnixMillis(0) } else { RawWallClock.now() };
                     let now = self.store.lock_context.virtual_time().unwrap_or(now);
@@ -234,6 +236,7 @@ impl Update {
         {
             result = self.store.put(self.key.as_str(), value, options).await;
         }
+        trace("puts", result.as_ref().map(Some));
         let mut in_doubt = None;
         let attempt_ms =
             self.progress().attempt_start.map_or(0, |it| it.elapsed().as_millis() as u64);
@@ -255,6 +258,7 @@ impl Update {
                         other => Err(Error::internal(format!("a put resolves to {other:?}"))),
                     },
                 );
+            trace("resolves", result.as_ref().map(Some));
         }
         let (entry, turn) = (result?, self.progress().turn.take());
         if let Some(turn) = turn.filter(|_| self.store.backend() != Backend::Memory) {
@@ -301,4 +305,20 @@ impl Update {
 
 fn unwritten(error: Error) -> Error {
     error.or_outcome(Outcome::None)
+}
+
+/// Tells a simulator the result of one call within an update.
+#[cfg_attr(not(simulated), allow(unused_variables))]
+fn trace(verb: &str, result: Result<Option<&Entry>, &Error>) {
+    #[cfg(simulated)]
+    if let Ok(system) = crate::adapters::system::current() {
+        system.trace(&match result {
+            Ok(Some(entry)) => format!("{verb} {:?} as {}", entry.value, entry.version),
+            Ok(None) => format!("{verb} nothing"),
+            Err(error) if error.outcome() == Some(Outcome::Unknown) => {
+                format!("{verb}, with an unknown outcome: {error}")
+            }
+            Err(error) => format!("{verb}, and fails: {error}"),
+        });
+    }
 }

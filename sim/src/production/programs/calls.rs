@@ -4,10 +4,12 @@ use madsim::time::{sleep, timeout};
 use plimsoll::check::history::{CallResult, Observation, Request, ReturnValue};
 use plimsoll::check::spec::Rejection;
 use plimsoll::clock::UnixMillis;
+use plimsoll::entry::Shapes;
 use plimsoll::raft::RequestId;
+use plimsoll::value::Shape;
 use plimsoll::{
-    Entry, Error, Operation, OperationResult, Outcome, PutOptions, ResolvedWrite, Result,
-    StoreHandle, Ttl, Value,
+    Condition, Entry, Error, Operation, OperationResult, Outcome, PutOptions, ResolvedWrite,
+    Result, StoreHandle, Ttl, Value,
 };
 
 use super::ledger::{PositionedRead, Put, revision};
@@ -15,8 +17,10 @@ use super::program::Program;
 use super::state::{Kind, State};
 use crate::clients::outside::RemoteOperation;
 use crate::production::event_log::EventKind;
+use crate::production::meetings::{PLAIN, StoreKind};
 use crate::production::remote_clients::{has_reason, is_temporary};
-use crate::promises::{EXECUTED_ONCE, FAILED_RETRY_LEAVES_OUTCOME_UNKNOWN, VALID_RESPONSE};
+use crate::production::runtime::now;
+use crate::promises::{FAILED_RETRY_LEAVES_OUTCOME_UNKNOWN, VALID_RESPONSE};
 use crate::scenario::Plan;
 use crate::world::Workload as _;
 
@@ -128,24 +132,24 @@ impl Program {
         store: &StoreHandle,
         request: &Request,
     ) -> Result<ReturnValue> {
-        let write = async {
-            Ok(match request {
-                Request::Put(put) => {
-                    let options = PutOptions { ttl: put.ttl, condition: put.condition };
-                    ResolvedWrite::Put(
-                        store.put(put.key.as_str(), Value::clone(&put.value), options).await?,
-                    )
-                }
-                Request::Delete(it) => {
-                    ResolvedWrite::Deleted(store.delete(it.key.as_str(), it.if_version).await?)
-                }
-                Request::Transact(operations) => {
-                    ResolvedWrite::Transacted(store.transact(operations).await?)
-                }
-                _ => unreachable!("the request is a write"),
-            })
+        let (method, condition) = match request {
+            Request::Put(put) => (self.pick(&["put", "put_as", "put_shaped"]), put.condition),
+            Request::Delete(it) => {
+                ("delete", it.if_version.map_or(Condition::None, Condition::Version))
+            }
+            Request::Transact(it) => {
+                (self.pick(&["transact", "transact_shaped"]), it[0].condition())
+            }
+            _ => unreachable!("the request is a write"),
         };
-        let written = match self.call(what, write).await {
+        let option = match condition {
+            Condition::None => PLAIN,
+            Condition::Absent => "if_absent",
+            Condition::Version(_) => "if_version",
+        };
+        let (start, result) = (now(), self.call(what, send(store, method, request)).await);
+        self.meet(StoreKind::Raft, method, option, start);
+        let written = match result {
             Err(error) if is_in_doubt(&error) => self.resolve(what, store, error).await,
             result => result,
         };
@@ -168,7 +172,7 @@ impl Program {
     }
 
     /// Asks for the outcome of a write until it is known, or its session has expired.
-    async fn resolve(
+    pub(super) async fn resolve(
         &self,
         what: &str,
         store: &StoreHandle,
@@ -176,7 +180,9 @@ impl Program {
     ) -> Result<ResolvedWrite> {
         while !has_reason(&error, "session_expired") && !self.is_closing() {
             sleep(self.up_to(1_000)).await;
-            error = match self.call(what, store.resolve(&error)).await {
+            let (start, result) = (now(), self.call(what, store.resolve(&error)).await);
+            self.meet(StoreKind::Raft, "resolve", PLAIN, start);
+            error = match result {
                 Err(error) if is_in_doubt(&error) || is_temporary(&error) => error,
                 result => return result,
             };
@@ -209,19 +215,36 @@ impl Program {
             self.seat
         );
         state.event_log.add_client_event(EventKind::Request(request), text);
-        for (value, _) in puts(&operation.request) {
-            let put = state.ledger.put(value);
-            put.has_failed = matches!(result, CallResult::Failed(_));
-            if result != CallResult::Unknown && put.has_failed == put.applied_ms.is_some() {
-                let fact = if put.has_failed { "a node has" } else { "no node has" };
-                let details =
-                    format!("request {request} returns {description}, but {fact} executed it");
-                state.check(Err(EXECUTED_ONCE.broken(details)));
-            }
+        for (value, _) in puts(&operation.request).iter().filter(|_| result != CallResult::Unknown)
+        {
+            let result = state.ledger.settle(value, matches!(result, CallResult::Failed(_)));
+            state.check(result);
         }
         state.clients.set_time(state.event_log.last_time());
         state.clients.finish_remote_operation(operation, result, None);
     }
+}
+
+async fn send(store: &StoreHandle, method: &str, request: &Request) -> Result<ResolvedWrite> {
+    Ok(match request {
+        Request::Put(put) => {
+            let (key, value) = (put.key.as_str(), Value::clone(&put.value));
+            let options = PutOptions { ttl: put.ttl, condition: put.condition };
+            ResolvedWrite::Put(match method {
+                "put" => store.put(key, value, options).await?,
+                "put_as" => store.put_as(key, &value, options).await?,
+                _ => store.put_shaped(key, value, &Shape::Implied, options).await?,
+            })
+        }
+        Request::Delete(it) => {
+            ResolvedWrite::Deleted(store.delete(it.key.as_str(), it.if_version).await?)
+        }
+        Request::Transact(operations) => ResolvedWrite::Transacted(match method {
+            "transact" => store.transact(operations).await?,
+            _ => store.transact_shaped(operations, &Shapes::default()).await?,
+        }),
+        _ => unreachable!("the request is a write"),
+    })
 }
 
 pub(super) fn is_in_doubt(error: &Error) -> bool {

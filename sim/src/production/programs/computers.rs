@@ -28,6 +28,11 @@ const CLOCK_SKEW: Duration = Duration::from_millis(60);
 
 type PrepareNode = Box<dyn Fn(u8, &mut NodeOptions) + Send + Sync>;
 
+channels::task_local! {
+    /// Receives the steps that the engine takes within the call of a task.
+    pub(super) static TRACE: Box<dyn Fn(&str) + Send>;
+}
+
 pub(super) struct Computers {
     pub proxy: Proxy,
     pub prepare_node: OnceLock<PrepareNode>,
@@ -45,6 +50,8 @@ pub(super) struct Kernel {
     pub slept: Duration,
     /// Time by which all wall clocks were set forward.
     pub clock_step: Duration,
+    /// The only computer whose wall clock is ever wrong, and how far it is ahead now.
+    pub wrong_clock: Option<(u8, Duration)>,
 }
 
 impl Computers {
@@ -73,6 +80,11 @@ impl Computers {
     /// Returns the true time since the start of the run, with all sleep, in milliseconds.
     pub fn true_ms(&self) -> u64 {
         (now() + self.kernel().slept).as_millis() as u64
+    }
+
+    /// Returns how far a fault has set the wall clock of a computer ahead.
+    pub fn clock_error(&self, computer: u8) -> Duration {
+        self.kernel().wrong_clock.filter(|it| it.0 == computer).unwrap_or_default().1
     }
 
     pub fn create_process(&self, computer: u8) -> ProcessId {
@@ -121,8 +133,8 @@ impl System for Computers {
 
     fn wall_clock_lead(&self) -> Duration {
         let (computer, _) = self.caller();
-        let kernel = self.kernel();
-        kernel.slept + kernel.clock_step + CLOCK_SKEW * computer.into()
+        let (error, kernel) = (self.clock_error(computer), self.kernel());
+        kernel.slept + kernel.clock_step + error + CLOCK_SKEW * computer.into()
     }
 
     fn open(&self, path: &Path) -> Result<Box<dyn Descriptor>> {
@@ -151,6 +163,10 @@ impl System for Computers {
             backlog.send(pair.accept().await?.0).map_err(|_| ErrorKind::ConnectionRefused)?;
             Ok(stream)
         }))
+    }
+
+    fn trace(&self, step: &str) {
+        _ = TRACE.try_with(|trace| trace(step));
     }
 
     fn prepare_node(&self, options: &mut dyn Any) {

@@ -3,17 +3,14 @@
 //! Each call adds a number of its own to a total, so the steps of that key show how often it has taken effect.
 
 use madsim::time::sleep;
-use plimsoll::{Entry, StoreHandle, Ttl, UpdateOptions, Value};
+use plimsoll::{Entry, ErrorKind, StoreHandle, Ttl, UpdateOptions, Value};
 
 use super::calls::is_in_doubt;
-use super::ledger::DEADLINE_ERROR_MS;
-use super::program::{Program, SECOND, each_second};
+use super::program::{Program, SECOND};
 use crate::production::event_log::EventKind;
+use crate::production::meetings::{PLAIN, StoreKind};
 use crate::production::runtime::now;
-use crate::promises::{CALLS_END, EXECUTED_ONCE, NOT_LATE};
-
-/// The timeout, and then the read and the write of a last attempt.
-const UPDATE_SECONDS_MAX: u32 = 50;
+use crate::promises::{EXECUTED_ONCE, NOT_EARLY, NOT_LATE};
 
 fn count(value: Option<&Value>) -> i64 {
     value.and_then(Value::as_integer).unwrap_or(0)
@@ -22,31 +19,39 @@ fn count(value: Option<&Value>) -> i64 {
 impl Program {
     pub(super) async fn count(self, store: StoreHandle) {
         let options = UpdateOptions::default().timeout(10 * SECOND);
-        let in_window = options.initial_ttl(Ttl::from_ms(8_000).expect("the ttl is short"));
+        let ttl = |ms| Ttl::from_ms(ms).expect("the ttl is within its limit");
         while !self.is_closing() {
             let (start, step) = (now(), self.shared.lock().next_number().cast_signed());
-            let key = self.pick(&["total", "total", "window"]);
-            self.log(EventKind::Normal, format_args!("starts update {step} of the {key}"));
+            let method = self.pick(&["increment", "increment", "update", "update_as"]);
+            let window = ("initial_ttl", options.initial_ttl(ttl(8_000)));
+            let (option, options) = self.pick(&[
+                window,
+                window,
+                (PLAIN, options),
+                ("ttl", options.ttl(ttl(1_000_000_000))),
+                ("timeout", options.timeout(self.up_to(1_000))),
+            ]);
+            let (key, by) = if option == window.0 { ("window", 1) } else { ("total", step) };
+            let what = format!("update {step}");
+            self.log(
+                EventKind::Normal,
+                format_args!("starts {what} of the {key}: {method}({option})"),
+            );
             let call = async {
-                match key {
-                    "window" => store.increment(key, 1, in_window).await.map(drop),
-                    _ if step % 2 == 0 => store.increment(key, step, options).await.map(drop),
-                    _ => store
-                        .update(key, options, |old| Ok((count(old.as_ref()) + step).into()))
-                        .await
-                        .map(drop),
+                let add = |old: Option<Value>| Ok(Value::from(count(old.as_ref()) + by));
+                match method {
+                    "increment" => store.increment(key, by, options).await.map(drop),
+                    "update" => store.update(key, options, add).await.map(drop),
+                    _ => store.update_as(key, options, add).await.map(drop),
                 }
             };
-            let result = each_second(call, |seconds| {
-                if seconds == UPDATE_SECONDS_MAX {
-                    self.fail(
-                        CALLS_END
-                            .broken(format!("update {step} has not returned after {seconds} s")),
-                    );
-                }
-            });
-            let result =
-                result.await.inspect_err(|error| self.check_error("an update", start, error));
+            let result = self.in_steps(&what, call).await;
+            self.meet(StoreKind::Raft, method, option, start);
+            match &result {
+                Err(error) if option == "timeout" && error.kind() == ErrorKind::Timeout => {}
+                Err(error) => self.check_error(&what, start, error),
+                Ok(()) => {}
+            }
             let entries =
                 self.shared.lock().ledger.entries_of(&("locks".to_owned(), key.to_owned()));
             match key {
@@ -66,19 +71,16 @@ impl Program {
         if !is_right {
             let details =
                 format!("update {step} returns {result:?}, and has taken effect {effects} times");
-            self.fail(
-                EXECUTED_ONCE
-                    .broken(details)
-                    .witness(format_args!("program {} starts update {step} of", self.seat)),
-            );
+            self.fail(EXECUTED_ONCE.broken(details));
         }
     }
 
     fn check_windows(&self, entries: &[Entry]) {
         let deadline = |entry: &Entry| entry.expires_at.map_or(u64::MAX, |it| it.0);
         for pair in entries.windows(2).filter(|pair| count(Some(&pair[1].value)) > 1) {
-            if deadline(&pair[1]) > deadline(&pair[0]).saturating_add(DEADLINE_ERROR_MS) {
-                self.fail(NOT_LATE.broken(format!(
+            let (old, new) = (deadline(&pair[0]), deadline(&pair[1]));
+            if new != old {
+                self.fail(if new < old { NOT_EARLY } else { NOT_LATE }.broken(format!(
                     "an increment moves the deadline from {:?} to {:?}",
                     pair[0], pair[1]
                 )));

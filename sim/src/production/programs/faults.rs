@@ -10,9 +10,11 @@ use std::time::Duration;
 use madsim::runtime::Handle;
 
 use super::computers::REMOTE;
+use super::program::SECOND;
 use super::state::{Kind, Shared};
 use crate::production::event_log::EventKind;
 use crate::production::faults::FaultKind;
+use crate::production::meetings::StoreKind;
 use crate::production::proxy::Link;
 use crate::production::runtime::now;
 use crate::production::schedule::Fault;
@@ -35,10 +37,10 @@ impl Faults {
     pub fn begin(&mut self, fault: Fault) {
         use FaultKind as F;
         let (Fault { kind, host: computer, .. }, mut rng) = (fault, Rng::new(fault.seed));
-        let needs_network =
-            matches!(kind, F::Partition | F::CutConnections | F::SilenceConnections);
+        let needs_cluster =
+            matches!(kind, F::Partition | F::CutConnections | F::SilenceConnections | F::ClockJump);
         let seat = self.pick_seat(computer, rng.chance(600_000), &mut rng);
-        if computer > REMOTE || ((needs_network || computer > 0) && !self.shared.is_cluster()) {
+        if computer > REMOTE || ((needs_cluster || computer > 0) && !self.shared.is_cluster()) {
             return;
         }
         // The longest faults outlast the timeout of a call.
@@ -48,7 +50,11 @@ impl Faults {
             let Some(seat) = seat else { return };
             let time =
                 if kind == F::CloseNode { String::new() } else { format!(" for {length:?}") };
-            self.record(fault, &format!(" of program {seat}{time}"));
+            self.record(
+                fault,
+                length * u32::from(kind == F::Pause),
+                &format!(" of program {seat}{time}"),
+            );
             return match kind {
                 F::KillProcess => self.kill(seat, length),
                 F::Pause => self.pause(seat, length),
@@ -56,24 +62,48 @@ impl Faults {
             };
         }
 
+        match kind {
+            F::Sleep => length *= rng.pick(&[1, 1, 1_000]),
+            F::HangDisk => length = Duration::from_millis(rng.between(6_000, 8_000)),
+            F::RemoveLockFile | F::CutConnections | F::SilenceConnections => {
+                length = Duration::ZERO
+            }
+            _ => {}
+        }
+        let host = match (kind, self.shared.computers.kernel().wrong_clock) {
+            (F::SilenceConnections, _) => REMOTE,
+            (F::ClockJump, Some((only, _))) => only,
+            _ => computer,
+        };
+        let time = if length.is_zero() { String::new() } else { format!(" for {length:?}") };
+        self.record(Fault { host, ..fault }, length * u32::from(kind != F::Sleep), &time);
+        // A full store excuses only its own error.
+        if kind != F::FullStore {
+            self.hit(kind, host, length, &mut rng);
+        }
+    }
+
+    fn hit(&mut self, kind: FaultKind, computer: u8, mut length: Duration, rng: &mut Rng) {
+        use FaultKind as F;
         let computers = &self.shared.computers;
         let files = computers.files(computer);
-        if kind == F::Sleep {
-            length *= rng.pick(&[1, 1, 1_000]);
-        }
-        let is_instant =
-            matches!(kind, F::RemoveLockFile | F::CutConnections | F::SilenceConnections);
-        length *= u32::from(!is_instant);
-        let host = if kind == F::SilenceConnections { REMOTE } else { computer };
-        self.record(
-            Fault { host, ..fault },
-            &if is_instant { String::new() } else { format!(" for {length:?}") },
-        );
         match kind {
             F::Crash => self.cut_power(computer, length),
             F::Sleep => computers.kernel().slept += std::mem::take(&mut length),
             F::FullDisk => files.lock().is_full = true,
             F::SlowDisk => _ = self.shared.lock().disk_delays.insert(computer, length / 30),
+            // Only the operations that begin in the next second hang.
+            F::HangDisk => {
+                self.shared.excuse(length + SECOND, |_| true);
+                self.shared
+                    .lock()
+                    .disk_delays
+                    .insert(computer, std::mem::replace(&mut length, SECOND));
+            }
+            F::ClockJump => {
+                computers.kernel().wrong_clock = Some((computer, Duration::from_hours(1)));
+                self.shared.lock().ledger.had_wrong_clock = true;
+            }
             F::RaftSyncError => files.lock().failing_syncs = rng.pick(&[1, 1, u64::MAX]),
             F::CrashInRaftWrite | F::DiskError => {
                 for disk in files.lock().disks() {
@@ -117,6 +147,25 @@ impl Faults {
         }
     }
 
+    /// Closes the worker that runs a sole node, while a reader is paused. Returns false without such a worker.
+    pub fn close_beside_a_pause(&self) -> bool {
+        let kind = |seat| self.shared.lock().seat(seat).kind;
+        let holder = self
+            .seats_of(0)
+            .into_iter()
+            .find(|it| self.has_folder(*it) && kind(*it) == Kind::Worker);
+        let Some(holder) = holder.filter(|_| !self.shared.is_cluster()) else { return false };
+        for seat in self.seats_of(0).into_iter().filter(|it| kind(*it) == Kind::Reader) {
+            if self.shared.lock().seat(seat).paused_until.is_none() {
+                let text = format_args!("fault: pause of program {seat} for 2s");
+                self.shared.lock().event_log.add(Some(0), EventKind::Major, text);
+                self.pause(seat, 2 * SECOND);
+            }
+        }
+        self.shared.lock().seat(holder).keeps_open = None;
+        true
+    }
+
     /// Ends the faults whose time is over.
     pub fn end_due(&mut self) {
         for ((kind, computer), _) in
@@ -125,7 +174,12 @@ impl Faults {
             let mut files = self.shared.computers.files(computer).lock();
             match kind {
                 FaultKind::FullDisk => files.is_full = false,
-                FaultKind::SlowDisk => _ = self.shared.lock().disk_delays.remove(&computer),
+                FaultKind::ClockJump => {
+                    self.shared.computers.kernel().wrong_clock = Some((computer, Duration::ZERO))
+                }
+                FaultKind::SlowDisk | FaultKind::HangDisk => {
+                    _ = self.shared.lock().disk_delays.remove(&computer)
+                }
                 FaultKind::Partition => self.block_links(),
                 FaultKind::RaftSyncError => files.failing_syncs = 0,
                 FaultKind::DiskError => files.disks().into_iter().for_each(|it| it.end_faults()),
@@ -141,6 +195,19 @@ impl Faults {
                 seat.paused_until.take_if(|end| *end <= now()).zip(seat.process)
             {
                 Handle::current().resume(process);
+            }
+        }
+    }
+
+    /// Kills the programs of a computer, and removes its data folder.
+    pub fn erase(&self, computer: u8, downtime: Duration) {
+        self.seats_of(computer).into_iter().for_each(|seat| self.kill(seat, downtime));
+        _ = self.shared.computers.files(computer).open("/").and_then(|it| it.unlink_at("data"));
+        let state = &mut *self.shared.lock();
+        state.event_log.add(Some(computer), EventKind::Major, format_args!("loses its folder"));
+        for ((store, seat, _), writes) in &mut state.own_writes {
+            if *store != StoreKind::Raft && state.seats[usize::from(*seat)].computer == computer {
+                writes.iter_mut().for_each(|it| _ = it.has_happened.take_if(|it| *it));
             }
         }
     }
@@ -207,9 +274,11 @@ impl Faults {
             .set_blocked_links(isolated.flat_map(|it| links_of(it.1)).collect());
     }
 
-    fn record(&self, fault: Fault, details: &str) {
+    pub fn record(&self, fault: Fault, length: Duration, details: &str) {
         let mut state = self.shared.lock();
         state.faults.push(fault);
+        let end = state.fault_ends.entry(fault.kind).or_default();
+        *end = (now() + length).max(*end);
         let text = format_args!("fault: {}{details}", fault.kind.as_str());
         state.event_log.add(Some(fault.host), EventKind::Major, text);
     }

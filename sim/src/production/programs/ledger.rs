@@ -10,11 +10,16 @@ use plimsoll::kv::RevisionChange;
 use plimsoll::value::Value;
 
 use crate::promises::{
-    EXECUTED_ONCE, NOT_EARLY, NOT_LATE, POSITION_IS_RIGHT, Violation, WATCH_MISSES_NOTHING,
+    EXECUTED_ONCE, NOT_EARLY, NOT_LATE, POSITION_IS_RIGHT, RELEASE_SPARES_OTHERS, Violation,
+    WATCH_MISSES_NOTHING,
 };
 
 /// Error of a deadline: the skew of the clocks, and the second that a leader does not record.
 pub(super) const DEADLINE_ERROR_MS: u64 = 1_500;
+/// Value with which a program takes the key of a lock from its holder. It is left to expire.
+pub(super) const RIVAL: &str = "rival";
+/// Prefix of the entries that fill the quota.
+pub(super) const BALLAST: &str = "ballast/";
 
 #[derive(Default)]
 pub(super) struct Ledger {
@@ -27,6 +32,10 @@ pub(super) struct Ledger {
     /// A reader of the files can see a change before any node applies it, so its check may have to wait.
     pub reads: Vec<PositionedRead>,
     pub watches: Vec<WatchRecord>,
+    /// True once a clock has been wrong. Entries may then expire late, but still not early.
+    pub had_wrong_clock: bool,
+    /// Last time at which a disk has hung.
+    pub hung_ms: Option<u64>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -34,6 +43,8 @@ pub(super) struct Put {
     pub request: u64,
     pub called_ms: u64,
     pub ttl_ms: Option<u64>,
+    /// True if the put has an exact deadline, which is `ttl_ms` after the call.
+    pub is_dated: bool,
     pub applied_ms: Option<u64>,
     pub has_failed: bool,
 }
@@ -67,8 +78,25 @@ impl Ledger {
         self.puts.entry(format!("{value:?}")).or_default()
     }
 
-    fn put_of(&self, entry: &Entry) -> Option<&Put> {
-        self.puts.get(&format!("{:?}", entry.value))
+    fn put_of(&self, value: &Value) -> Option<&Put> {
+        self.puts.get(&format!("{value:?}"))
+    }
+
+    /// Records and checks the certain result of a put.
+    pub fn settle(&mut self, value: &Value, has_failed: bool) -> Result<(), Violation> {
+        let put = self.put(value);
+        put.has_failed = has_failed;
+        let contradiction = match (has_failed, put.applied_ms) {
+            (true, Some(_)) => "has failed for certain, but a node has",
+            (false, None) => "has succeeded, but no node has",
+            _ => return Ok(()),
+        };
+        Err(EXECUTED_ONCE.broken(format!("request {} {contradiction} executed it", put.request)))
+    }
+
+    pub fn ballast(&self) -> impl Iterator<Item = &Entry> {
+        let keys = self.keys.range(("locks".to_owned(), BALLAST.to_owned())..).map(|it| it.0);
+        keys.take_while(|it| it.1.starts_with(BALLAST)).filter_map(|it| self.entry_at(it, u64::MAX))
     }
 
     pub fn last_revision(&self) -> u64 {
@@ -110,6 +138,12 @@ impl Ledger {
         self.revisions.insert(change.revision, (now_ms, events.clone()));
         for (keyspace, Event { key, kind, entry }) in events {
             let key = (keyspace, key.to_string());
+            let old = self.entry_at(&key, u64::MAX).and_then(|it| it.value.as_str());
+            if (kind, old) == (EventKind::Delete, Some(RIVAL)) {
+                let details =
+                    format!("the command at index {index} deletes the next owner of {}", key.1);
+                return Err(RELEASE_SPARES_OTHERS.broken(details));
+            }
             // A counter can reach the value of a put.
             let has_puts = key.0 != "locks";
             if has_puts
@@ -139,7 +173,7 @@ impl Ledger {
         observer: &str,
         now_ms: u64,
     ) -> Result<(), Violation> {
-        let Some(&Put { request, called_ms, ttl_ms, .. }) = self.put_of(entry) else {
+        let Some(&Put { request, called_ms, ttl_ms, .. }) = self.put_of(&entry.value) else {
             return Ok(());
         };
         let (age_ms, ttl_ms) = (now_ms - called_ms, ttl_ms.unwrap_or(u64::MAX));
@@ -152,10 +186,21 @@ impl Ledger {
     }
 
     /// Returns the earliest and the latest true time for the deadline of an entry.
-    pub fn deadline_ms(&self, entry: &Entry, now_ms: u64) -> Option<[u64; 2]> {
-        let put = self.put_of(entry)?;
-        let earliest = (put.called_ms + put.ttl_ms?).saturating_sub(DEADLINE_ERROR_MS);
-        Some([earliest, put.applied_ms.unwrap_or(now_ms) + put.ttl_ms? + DEADLINE_ERROR_MS])
+    pub fn deadline_ms(&self, value: &Value, now_ms: u64) -> Option<[u64; 2]> {
+        let put = self.put_of(value)?;
+        let (earliest, applied_ms) =
+            (put.called_ms + put.ttl_ms?, put.applied_ms.unwrap_or(now_ms));
+        let latest = match put.is_dated {
+            _ if self.had_wrong_clock => u64::MAX,
+            true => earliest.max(applied_ms),
+            false => applied_ms + put.ttl_ms?,
+        };
+        Some([earliest.saturating_sub(DEADLINE_ERROR_MS), latest.saturating_add(DEADLINE_ERROR_MS)])
+    }
+
+    /// Returns true if a Raft store may show expired entries, because it can't commit their expiry.
+    pub fn may_be_late(&self, at_ms: u64) -> bool {
+        self.hung_ms.is_some_and(|it| at_ms <= it + DEADLINE_ERROR_MS)
     }
 
     pub fn check_may_exist(
@@ -164,12 +209,13 @@ impl Ledger {
         observer: &str,
         at_ms: u64,
     ) -> Result<(), Violation> {
-        match self.deadline_ms(entry, at_ms).zip(self.put_of(entry)) {
-            Some(([_, latest], put)) if latest < at_ms => Err(NOT_LATE.broken(format!(
-                "for {observer}, the entry of request {} exists {} ms after its time to live",
-                put.request,
-                at_ms - latest + DEADLINE_ERROR_MS
-            ))),
+        match self.deadline_ms(&entry.value, at_ms).zip(self.put_of(&entry.value)) {
+            Some(([_, latest], put)) if latest < at_ms && !self.may_be_late(at_ms) => Err(NOT_LATE
+                .broken(format!(
+                    "for {observer}, the entry of request {} exists {} ms after its time to live",
+                    put.request,
+                    at_ms - latest + DEADLINE_ERROR_MS
+                ))),
             _ => Ok(()),
         }
     }

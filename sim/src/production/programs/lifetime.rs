@@ -10,8 +10,10 @@ use plimsoll::{Plimsoll, StoreHandle};
 use tokio::sync::oneshot;
 
 use super::program::{Program, SECOND};
+use super::quota::QUOTA_BYTES;
 use super::state::{Kind, Shared};
 use crate::production::event_log::EventKind;
+use crate::production::meetings::StoreKind;
 use crate::production::runtime::{now, spawn_in};
 use crate::promises::CLOSE_FREES_EVERYTHING;
 
@@ -38,10 +40,15 @@ impl Program {
         let (kind, number) =
             (self.kind, plimsoll::system::System::process_id(&*self.shared.computers));
         self.log(EventKind::Major, format_args!("begins as a {kind:?} in process {number}"));
+        let threshold = self.shared.plan.snapshot_threshold;
+        let config = self.config_with_raft(
+            &format!("snapshot_threshold: {threshold}, quota: {QUOTA_BYTES}B"),
+            "",
+        );
         let engine = match kind {
-            Kind::Guest => Plimsoll::open_in_role(Role::Guest, self.config()).await,
-            Kind::Server => Plimsoll::open_in_role(Role::Server, self.config()).await,
-            _ => Plimsoll::open(self.config()).await,
+            Kind::Guest => Plimsoll::open_in_role(Role::Guest, config).await,
+            Kind::Server => Plimsoll::open_in_role(Role::Server, config).await,
+            _ => Plimsoll::open(config).await,
         };
         let (engine, mut tasks) = (engine.expect("no store starts by itself"), Vec::new());
         tokio::select! {
@@ -84,11 +91,13 @@ impl Program {
         }
         let stores = [self.store(engine, "app:left").await, self.store(engine, "app:right").await];
         if matches!(self.kind, Worker | Command | Reader) {
-            for (id, is_durable) in [("app:durable", true), ("app:volatile", false)] {
-                tasks.push(spawn(self.clone().make_calls(stores.clone())));
-                tasks.push(spawn(
-                    self.clone().use_replica(self.store(engine, id).await, is_durable),
-                ));
+            tasks.extend([(); 2].map(|()| spawn(self.clone().make_calls(stores.clone()))));
+            for (id, kind) in [
+                ("app:own", StoreKind::Raft),
+                ("app:durable", StoreKind::Durable),
+                ("app:volatile", StoreKind::Volatile),
+            ] {
+                tasks.push(spawn(self.clone().use_own_keys(self.store(engine, id).await, kind)));
             }
         }
         if matches!(self.kind, Worker | Reader | Watcher) {
@@ -99,6 +108,8 @@ impl Program {
         }
         if matches!(self.kind, Worker | Command) {
             let store = self.store(engine, "app:locks").await;
+            tasks.push(spawn(self.clone().keep_ballast(store.clone())));
+            tasks.push(spawn(self.clone().lose_locks(store.clone())));
             for _ in 0..self.pick(&[1, 2]) {
                 tasks.push(spawn(self.clone().count(store.clone())));
             }

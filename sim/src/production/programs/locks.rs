@@ -1,14 +1,16 @@
-//! Programs compete for one lock.
+//! Programs compete for one lock, and lose other locks to a rival.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use madsim::time::{sleep, timeout};
-use plimsoll::{ErrorKind, Lock, LockOptions, StoreHandle, Value};
+use plimsoll::{ErrorKind, Lock, LockOptions, StoreHandle, Ttl, Value};
 
+use super::ledger::RIVAL;
 use super::program::{Program, SECOND, each_second};
 use super::state::State;
 use crate::production::event_log::EventKind;
+use crate::production::meetings::StoreKind;
 use crate::production::runtime::{now, now_us};
 use crate::promises::{LOCK_FOLLOWS_ITS_ENTRY, NO_LOCK_ENTRY_IS_LEFT, PROGRAMS_ARE_SERVED};
 
@@ -25,8 +27,7 @@ fn ledger_key() -> (String, String) {
 impl Program {
     pub(super) async fn take_locks(self, store: StoreHandle) {
         while !self.is_closing() {
-            // A renewal must outlast the time for which a node that closes waits for a paused client.
-            let (start, ttl) = (now(), 2 * SECOND + self.up_to(1_000));
+            let (start, ttl) = (now(), SECOND + self.up_to(2_000));
             let wait = self.pick(&[Duration::ZERO, 2 * SECOND, Duration::MAX, Duration::MAX]);
             let attempt = store.lock(KEY, LockOptions::default().ttl(ttl).wait(wait));
             let attempt = each_second(attempt, |_| self.check_has_to_wait(start));
@@ -35,8 +36,73 @@ impl Program {
                 Ok(Err(error)) => self.check_error("a lock", start, &error),
                 Err(_dropped) => {}
             }
+            self.meet(
+                StoreKind::Raft,
+                "lock",
+                if wait == Duration::MAX { "ttl" } else { "wait" },
+                start,
+            );
             sleep(self.up_to(3_000)).await;
         }
+    }
+
+    pub(super) async fn lose_locks(self, store: StoreHandle) {
+        // The holder must not need a renewal to notice the loss.
+        let options =
+            LockOptions::default().ttl(15 * SECOND).wait(Duration::ZERO).clock_bound(2 * SECOND);
+        while !self.is_closing() {
+            let (start, id) = (now(), self.shared.lock().next_number());
+            let key = format!("contested/{id}");
+            if let Ok(lock) = self.call("a lock", store.lock(&key, options.clone())).await {
+                sleep(self.up_to(self.pick(&[5, 1_000]))).await;
+                let is_unnoticed = self.take_away(&store, &key, id, lock).await;
+                if is_unnoticed && self.is_undisturbed_since(start) {
+                    self.fail(
+                        LOCK_FOLLOWS_ITS_ENTRY
+                            .broken(format!("holder {id} does not notice its loss")),
+                    );
+                }
+            }
+            self.meet(StoreKind::Raft, "lock", "clock_bound", start);
+            match self.pick(&[false, !self.shared.is_cluster()]) {
+                true => self.keep_short_lock(&store).await,
+                false => sleep(self.up_to(8_000)).await,
+            }
+        }
+    }
+
+    /// Holds a lock that only a quick takeover of the node keeps alive.
+    async fn keep_short_lock(&self, store: &StoreHandle) {
+        let (start, id) = (now(), self.shared.lock().next_number());
+        let options = LockOptions::default().ttl(SECOND).wait(2 * SECOND);
+        let Ok(lock) = self.call("a lock", store.lock(&format!("short/{id}"), options)).await
+        else {
+            return sleep(SECOND).await;
+        };
+        self.log(EventKind::Normal, format_args!("has a short lock as holder {id}"));
+        if let Ok(error) = timeout(self.up_to(8_000), lock.lost()).await
+            && self.is_undisturbed_since(start)
+        {
+            self.fail(PROGRAMS_ARE_SERVED.broken(format!("holder {id} ends: {error}")));
+        }
+    }
+
+    /// Deletes or overwrites the entry of a lock. Returns true if the holder goes on nevertheless.
+    async fn take_away(&self, store: &StoreHandle, key: &str, id: u64, lock: Lock) -> bool {
+        let cause = self.pick(&["a delete", "a put", "a put during its release"]);
+        self.log(EventKind::Normal, format_args!("takes {key} from holder {id} by {cause}"));
+        let put = async { store.set(key, RIVAL, Ttl::from_ms(3_000)?).await };
+        let result = match cause {
+            "a delete" => self.call(cause, store.delete(key, None)).await.map(drop),
+            "a put" => self.call(cause, put).await,
+            // An expiry and the next holder seldom fall into a release. This put has the same effect.
+            _ => {
+                lock.start_release();
+                _ = self.call(cause, put).await;
+                return false;
+            }
+        };
+        result.is_ok() && timeout(REACTION_TIME, lock.lost()).await.is_err()
     }
 
     fn check_has_to_wait(&self, start: Duration) {
@@ -44,14 +110,18 @@ impl Program {
         let (changed_ms, entry) = (state.ledger.changed_ms(&ledger_key()), state.lock_value());
         let is_held = state.holders.values().any(|(_, value)| *value == entry);
         let is_orphan = entry.is_some() && !is_held && state.ledger.repeats(&ledger_key()) > 30;
-        drop(state);
         let limit = if entry.is_some() { ENTRY_LIFE_MAX } else { REACTION_TIME };
+        let had_room = !state.was_full_since(now().saturating_sub(limit));
+        drop(state);
         let unchanged = Duration::from_millis(self.shared.computers.true_ms() - changed_ms);
         if is_orphan {
             self.fail(
                 NO_LOCK_ENTRY_IS_LEFT.broken("the entry is renewed, but nobody has its guard"),
             );
-        } else if unchanged.min(now() - start) > limit && self.is_undisturbed_since(now() - limit) {
+        } else if had_room
+            && unchanged.min(now() - start) > limit
+            && self.is_undisturbed_since(now() - limit)
+        {
             let details = format!("it waits for a lock that nobody has renewed for {unchanged:?}");
             self.fail(PROGRAMS_ARE_SERVED.broken(details));
         }

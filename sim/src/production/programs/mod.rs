@@ -2,8 +2,8 @@
 //!
 //! Several share one data folder, alone or as a node of a cluster of three. Each module imports only
 //! those that come after it in this list:
-//! - `scenes` and `quota` play before and after the history, and `faults` hit the programs during it.
-//! - `lifetime` starts and ends a program. Its tasks are `replicas`, `counters`, `calls`, `watches` and `locks`.
+//! - `scenes` play before and after the history, and `faults` hit the programs during it.
+//! - `lifetime` starts and ends a program. Its tasks are `quota`, `own_keys`, `counters`, `calls`, `watches` and `locks`.
 //! - `program` has the checks of each call.
 //! - `state` is what all share, and the `ledger` what the nodes have applied.
 //! - `computers` and their `files` replace the operating system.
@@ -16,9 +16,9 @@ mod files;
 mod ledger;
 mod lifetime;
 mod locks;
+mod own_keys;
 mod program;
 mod quota;
-mod replicas;
 mod scenes;
 mod state;
 mod watches;
@@ -31,7 +31,7 @@ use madsim::time::{sleep, timeout};
 use tokio::sync::mpsc::unbounded_channel;
 
 use super::event_log::{EventKind, EventLog};
-use super::faults::FaultRates;
+use super::faults::{FaultKind, FaultRates};
 use super::proxy::{
     PROXY_IP, client_listen_address, client_proxy_address, member_listen_address,
     member_proxy_address,
@@ -56,6 +56,8 @@ const SEED_SALT: u64 = 0x7072_6f67;
 const TIME_SLOT: Duration = Duration::from_millis(100);
 /// Time after the recovery for which the programs go on, and no call may fail.
 const CALM_TIME: Duration = Duration::from_secs(14);
+/// Number of times that a sole node changes its process beside a paused program, after the other faults.
+const TAKEOVERS: u32 = 4;
 /// Number of slots for which a guest or a reader may keep the folder without a break.
 const VISIT_SLOTS_MAX: u32 = 30;
 
@@ -97,6 +99,7 @@ pub(super) fn run(schedule: &Schedule, event_log: EventLog) -> Report {
     let mut report = Report {
         schedule: Schedule { duration_ms, faults, ..schedule.clone() },
         page,
+        meetings: std::mem::take(&mut state.meetings),
         steps: end.step,
         hash: state.event_log.hash(),
         simulated_time: Duration::from_micros(end.at_us),
@@ -143,37 +146,75 @@ impl Run {
             let drawn = drawn.collect();
             let due =
                 schedule.faults.as_ref().unwrap_or(&drawn).iter().filter(|it| it.slot == slot);
-            due.for_each(|fault| self.faults.begin(*fault));
+            for &fault in due {
+                match fault.kind {
+                    FaultKind::EmptyFounder => self.return_empty(fault).await?,
+                    _ => self.faults.begin(fault),
+                }
+            }
         }
-        // A cluster must exist, and have its members back, before it can spare one.
-        while self.shared.lock().seats.iter().any(|seat| now() < seat.excused_until) {
-            self.run_slot().await?;
-        }
+        self.recover().await?;
         self.faults.begin_lasting(&mut rng);
-        let end = now() + self.shared.recovery_time() + CALM_TIME;
-        while now() < end {
-            self.run_slot().await?;
+        self.run_for(self.shared.recovery_time() + CALM_TIME).await?;
+        for _ in 0..TAKEOVERS {
+            if self.faults.close_beside_a_pause() {
+                self.run_for(3 * SECOND).await?;
+            }
         }
 
         self.end_all_programs().await;
         if !is_cluster {
             self.play(Program::list_and_watch).await?;
-            self.play(Program::count_during_a_stall).await?;
             self.play(Program::share_a_lock).await?;
             self.play(Program::take_things_away).await?;
-        } else if rng.chance(500_000) {
+            if rng.chance(250_000) {
+                self.play(Program::fill_the_disk).await?;
+            }
+        } else if rng.chance(700_000) && !self.shared.lock().ledger.had_wrong_clock {
             self.play(Program::write_on_both_sides).await?;
-        }
-        match rng.below(4) {
-            0 => self.play(Program::fill_the_quota).await?,
-            1 if !is_cluster => self.play(Program::fill_the_disk).await?,
-            _ => {}
         }
         let mut state = self.shared.lock();
         state.event_log.add(None, EventKind::Major, format_args!("end of the run"));
         state.ledger.check_up_to(u64::MAX)?;
         let hint = "this check knows no deadlines: if an entry has expired, the call that still finds it is the wrong one";
         state.clients.finish().map_err(|violation| violation.with_details(hint))
+    }
+
+    /// Lets a member return as an empty founder, and then replaces it.
+    ///
+    /// No other fault begins meanwhile, because a founder that nobody contacts is allowed to serve.
+    async fn return_empty(&mut self, fault: Fault) -> Result<(), Violation> {
+        if !self.shared.is_cluster() || fault.host >= REMOTE {
+            return Ok(());
+        }
+        let mut rng = Rng::new(fault.seed);
+        let [downtime, length] =
+            [(1, 3_000), (6_000, 9_000)].map(|it| Duration::from_millis(rng.between(it.0, it.1)));
+        // The schedule needs this fault also if the run fails while it waits.
+        self.recover().await.inspect_err(|_| self.shared.lock().faults.push(fault))?;
+        self.faults.record(fault, length, &format!(" for {length:?}"));
+        self.shared.lock().founder = Some(fault.host);
+        self.faults.erase(fault.host, downtime);
+        self.run_for(length).await?;
+        self.shared.lock().founder = None;
+        self.faults.erase(fault.host, Duration::ZERO);
+        Ok(())
+    }
+
+    /// Waits until a cluster exists and has its members back, so that it can spare one.
+    async fn recover(&mut self) -> Result<(), Violation> {
+        while self.shared.lock().seats.iter().any(|seat| now() < seat.excused_until) {
+            self.run_slot().await?;
+        }
+        Ok(())
+    }
+
+    async fn run_for(&mut self, length: Duration) -> Result<(), Violation> {
+        let end = now() + length;
+        while now() < end {
+            self.run_slot().await?;
+        }
+        Ok(())
     }
 
     fn start_proxy(&self) {
@@ -214,7 +255,11 @@ impl Run {
         let jitter_us = self.shared.lock().rng.below(20_000);
         sleep(TIME_SLOT * 9 / 10 + Duration::from_micros(jitter_us)).await;
         let mut state = self.shared.lock();
+        if state.fault_ends.get(&FaultKind::HangDisk).is_some_and(|end| now() < *end + SECOND) {
+            state.ledger.hung_ms = Some(self.shared.computers.true_ms());
+        }
         state.check_holders();
+        state.check_ballast(quota::QUOTA_BYTES);
         let known = state.ledger.last_revision();
         state.violation.take().map_or_else(|| state.ledger.check_up_to(known), Err)
     }

@@ -6,13 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use madsim::time::sleep;
-use plimsoll::clock::Clock as _;
+use plimsoll::clock::{Clock as _, UnixMillis};
 use plimsoll::store::RawWallClock;
 use plimsoll::{Config, Entry, ErrorKind, LoadOptions, Result};
 
-use super::computers::REMOTE;
+use super::computers::{REMOTE, TRACE};
 use super::state::{Kind, Shared};
 use crate::production::event_log::EventKind;
+use crate::production::meetings::StoreKind;
 use crate::production::proxy::{
     client_listen_address, client_proxy_address, member_listen_address, member_proxy_address,
 };
@@ -25,6 +26,8 @@ use crate::promises::{
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 /// Seconds in which a call must end: it may wait for a holder of the folder, for a start and for a response.
 const CALL_SECONDS_MAX: u32 = 20;
+/// The same for a call of several steps, such as the timeout of an update and its last attempt.
+const LOOP_SECONDS_MAX: u32 = 50;
 
 #[derive(Clone)]
 pub(super) struct Program {
@@ -50,6 +53,8 @@ impl Program {
         let addresses =
             |address: fn(u8) -> std::net::SocketAddr| [0, 1, 2].map(|it| address(it).to_string());
         let raft = format!("data_dir: /data, {raft}");
+        let (founders, known) =
+            if self.shared.lock().founder == Some(computer) { (1, 0) } else { (3, 3) };
         let cluster = match computer {
             _ if !self.shared.is_cluster() => format!("raft: {{clock_bound: 1s, {raft}}}"),
             REMOTE => format!(
@@ -57,13 +62,13 @@ impl Program {
                 addresses(client_proxy_address)
             ),
             _ => format!(
-                "secret_file: /secret, raft: {{clock_bound: 1s, bootstrap_expect: 3, {raft}}}, \
+                "secret_file: /secret, raft: {{clock_bound: 1s, bootstrap_expect: {founders}, {raft}}}, \
                  client: {{bind_addr: 0.0.0.0, bind_port: {}}}, \
                  membership: {{bind_addr: 0.0.0.0, bind_port: {}, advertise_addr: '{}', join_addrs: {:?}}}",
                 client_listen_address(computer).port(),
                 member_listen_address(computer).port(),
                 member_proxy_address(computer, 0),
-                addresses(|it| member_proxy_address(it, 0))
+                &addresses(|it| member_proxy_address(it, 0))[..known]
             ),
         };
         let text = format!(
@@ -74,6 +79,7 @@ entries:
   - {{name: left, kind: store.kv.raft, namespace: left}}
   - {{name: right, kind: store.kv.raft, namespace: right}}
   - {{name: locks, kind: store.kv.raft, namespace: locks}}
+  - {{name: own, kind: store.kv.raft, namespace: own}}
   - {{name: durable, kind: store.kv.crdt, namespace: durable, durable: true}}
   - {{name: volatile, kind: store.kv.crdt, namespace: volatile, durable: false}}
   - {{name: memory, kind: store.memory}}{more_entries}"
@@ -119,8 +125,40 @@ entries:
     }
 
     pub async fn in_time<T>(&self, what: &str, call: impl Future<Output = T>) -> T {
+        self.within(CALL_SECONDS_MAX, what, call).await
+    }
+
+    /// Awaits a call of several steps, and logs those that the engine reports.
+    pub async fn in_steps<T>(&self, what: &str, call: impl Future<Output = T>) -> T {
+        let (program, name) = (self.clone(), what.to_owned());
+        let log =
+            move |step: &str| _ = program.log(EventKind::Normal, format_args!("in {name} {step}"));
+        let call = TRACE.scope(Box::new(log), call);
+        self.within(LOOP_SECONDS_MAX, what, call).await
+    }
+
+    /// Records the faults that a call has met since its start.
+    pub fn meet(
+        &self,
+        store: StoreKind,
+        method: &'static str,
+        option: &'static str,
+        start: Duration,
+    ) {
+        let state = &mut *self.shared.lock();
+        let faults = state.fault_ends.iter().filter(|(_, end)| start < **end + SECOND);
+        state.meetings.extend(faults.map(|(fault, _)| (store, method, option, *fault)));
+    }
+
+    /// Returns the time of day, as a correct clock of this computer would show it.
+    pub fn time_of_day(&self) -> UnixMillis {
+        let error = self.shared.computers.clock_error(self.computer);
+        UnixMillis(RawWallClock.now().0 - error.as_millis() as u64)
+    }
+
+    async fn within<T>(&self, limit: u32, what: &str, call: impl Future<Output = T>) -> T {
         let check = |seconds| {
-            if seconds == CALL_SECONDS_MAX {
+            if seconds == limit {
                 self.fail(CALLS_END.broken(format!("{what} has not returned after {seconds} s")));
             }
         };
@@ -134,6 +172,9 @@ entries:
             return;
         }
         let step = self.log(EventKind::Normal, format_args!("gets an error for {what}: {error}"));
+        if has_reason(error, "full") && self.shared.lock().was_full_since(start) {
+            return;
+        }
         let details = format!("{what} fails in step {step}: {error}");
         let is_of_disk = error.kind() == Internal && error.message().contains("the disk");
         if !(is_temporary(error) || is_of_disk || (error.kind() == Canceled && self.is_closing())) {
@@ -146,9 +187,9 @@ entries:
     /// Checks that `expires_at` is the time of day at which the entry's time to live ends.
     pub fn check_deadline(&self, what: &str, entry: &Entry) {
         let now_ms = self.shared.computers.true_ms();
-        let expected = self.shared.lock().ledger.deadline_ms(entry, now_ms);
+        let expected = self.shared.lock().ledger.deadline_ms(&entry.value, now_ms);
         let reported =
-            entry.expires_at.map(|at| (at.0 + now_ms).saturating_sub(RawWallClock.now().0));
+            entry.expires_at.map(|at| (at.0 + now_ms).saturating_sub(self.time_of_day().0));
         let is_right = match (expected, reported) {
             (Some([earliest, latest]), Some(at)) => (earliest..=latest).contains(&at),
             _ => expected.is_none() && reported.is_none(),

@@ -1,31 +1,74 @@
-//! Scenes in which a program fills its store, up to a configured quota or to that of a small disk.
+//! Programs fill their store with *ballast*: up to its quota as a fault, and on a small disk in a scene.
 
 use madsim::time::sleep;
-use plimsoll::{
-    Condition, ErrorKind, ListQuery, LockOptions, Outcome, Plimsoll, PutOptions, Result,
-    StoreHandle, Ttl,
-};
+use plimsoll::{Condition, ErrorKind, Plimsoll, PutOptions, Result, StoreHandle};
 
+use super::ledger::BALLAST;
 use super::program::{Program, SECOND};
+use super::state::State;
 use crate::production::event_log::EventKind;
+use crate::production::faults::FaultKind;
 use crate::production::remote_clients::has_reason;
+use crate::production::runtime::now;
 use crate::promises::FULL_STORE_LIVES;
 
-const VALUE_BYTES: u64 = 3_000;
+/// Quota during the history. It has room for all entries but the ballast.
+pub(super) const QUOTA_BYTES: usize = 40_000;
+const VALUE_BYTES: usize = 4_000;
+
+impl State {
+    pub(super) fn check_ballast(&mut self, quota: usize) {
+        let bytes =
+            self.ledger.ballast().filter_map(|it| it.value.as_str()).map(str::len).sum::<usize>();
+        if bytes > 0 {
+            self.last_ballast = Some(now());
+        }
+        if bytes > quota {
+            let revision = self.ledger.last_revision();
+            let details =
+                format!("revision {revision} has {bytes} bytes of data, with a quota of {quota}");
+            self.check(Err(FULL_STORE_LIVES.broken(details)));
+        }
+    }
+}
 
 impl Program {
-    /// Runs on each computer. The first fills the store, as a leader or as a follower.
-    pub(super) async fn fill_the_quota(self) -> Result<()> {
-        self.shared.computers.proxy.end_faults();
-        let (_engine, store) = self.open_with("quota: 400kB").await?;
-        sleep(self.shared.recovery_time()).await;
-        if self.computer == 0 {
-            self.fill_and_empty(&store, 400_000, 1).await?;
+    /// Fills the store to its brim once during each such fault, and empties it afterwards.
+    pub(super) async fn keep_ballast(self, store: StoreHandle) {
+        let mut filled_until = None;
+        while !self.is_closing() {
+            let end = self.shared.lock().fault_ends.get(&FaultKind::FullStore).copied();
+            if end < Some(now()) {
+                _ = self
+                    .call("the removal of the ballast", store.delete_many(&self.ballast_keys()))
+                    .await;
+            } else if std::mem::replace(&mut filled_until, end) != end {
+                for (count, bytes) in
+                    [(QUOTA_BYTES / VALUE_BYTES + 2, VALUE_BYTES), (6, 700), (8, 1)]
+                {
+                    let (start, result) = (now(), self.add_ballast(&store, count, bytes).await);
+                    _ = result.inspect_err(|error| self.check_error("the ballast", start, error));
+                }
+            }
+            sleep(self.up_to(2_000)).await;
         }
-        while !store.has("emptied").await? {
-            sleep(SECOND).await;
+    }
+
+    fn ballast_keys(&self) -> Vec<String> {
+        self.shared.lock().ledger.ballast().map(|it| it.key.to_string()).collect()
+    }
+
+    /// Writes values all at once. A full store is no error.
+    async fn add_ballast(&self, store: &StoreHandle, count: usize, bytes: usize) -> Result<()> {
+        self.log(EventKind::Normal, format_args!("adds {count} times {bytes} bytes of ballast"));
+        let puts = Vec::from_iter((0..count).map(|number| {
+            let (store, key) = (store.clone(), format!("{BALLAST}{bytes}/{number}"));
+            tokio::spawn(async move { store.set(&key, "x".repeat(bytes), None).await })
+        }));
+        for put in puts {
+            let result = put.await.expect("a put does not panic");
+            result.or_else(|error| if has_reason(&error, "full") { Ok(()) } else { Err(error) })?;
         }
-        sleep(2 * SECOND).await;
         Ok(())
     }
 
@@ -34,74 +77,32 @@ impl Program {
         let files = self.shared.computers.files(0);
         let room = 3 * files.lock().disks().iter().map(|it| it.bytes()).sum::<u64>() + 1_500_000;
         files.lock().set_room(Some(room));
-        let (engine, store) = self.open_with("quota: auto").await?;
-        self.fill_and_empty(&store, room / 8, room / VALUE_BYTES).await?;
-        engine.close().await;
-        let (_engine, store) = self.open_with("quota: 1B").await?;
-        self.expect(store.delete("emptied", None).await?, "data above the quota is lost");
-        files.lock().set_room(None);
-        Ok(())
-    }
-
-    async fn open_with(&self, raft: &str) -> Result<(Plimsoll, StoreHandle)> {
-        let engine = Plimsoll::open(self.config_with_raft(raft, "")).await?;
+        let (quota, value) = (room as usize / 8, "x".repeat(VALUE_BYTES));
+        let engine = Plimsoll::open(self.config_with_raft("quota: auto", "")).await?;
         let store = engine.store("app:locks").await?;
-        Ok((engine, store))
-    }
-
-    async fn fill_and_empty(&self, store: &StoreHandle, quota: u64, repeats: u64) -> Result<()> {
-        let value = || "x".repeat(VALUE_BYTES as usize);
-        let lock = store.lock("filling", LockOptions::default().ttl(3 * SECOND)).await?;
-        store.set("full/first", value(), None).await?;
-        self.log(EventKind::Major, format_args!("fills a quota of {quota} bytes"));
-        let puts = Vec::from_iter((0..quota / VALUE_BYTES + 20).map(|number| {
-            let (store, key) = (store.clone(), format!("full/{number}"));
-            tokio::spawn(async move { (store.set(&key, value(), None).await, key) })
-        }));
-        for put in puts {
-            let (result, key) = put.await.expect("a put does not panic");
-            match result {
-                Err(error) if !has_reason(&error, "full") => return Err(error),
-                Err(error)
-                    if error.outcome() == Some(Outcome::Unknown) && self.shared.is_cluster() => {}
-                _ => self
-                    .expect(store.has(&key).await? == result.is_ok(), "a put has the wrong result"),
-            }
-        }
-        let keys = store.list(&ListQuery::new().prefix("full/").limit(1_000)).await?.items;
-        self.expect(keys.len() as u64 * VALUE_BYTES <= quota, "the data passes the quota");
+        store.set("first", value.as_str(), None).await?;
+        self.add_ballast(&store, quota / VALUE_BYTES + 20, VALUE_BYTES).await?;
+        self.shared.lock().check_ballast(quota);
 
         // A put whose condition fails adds nothing to the data, but it is in the log.
         let if_absent = PutOptions { condition: Condition::Absent, ttl: None };
-        for _ in 0..repeats {
-            match store.put("full/first", value(), if_absent).await {
-                Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-                result => self.expect(
-                    false,
-                    &format!("a put of the same size returns {:?}", result.map(drop)),
-                ),
+        for _ in 0..room as usize / VALUE_BYTES {
+            let result = store.put("first", value.as_str(), if_absent).await.map(drop);
+            if !result.as_ref().is_err_and(|it| it.kind() == ErrorKind::AlreadyExists) {
+                self.fail(
+                    FULL_STORE_LIVES.broken(format!("a put of the same size returns {result:?}")),
+                );
             }
         }
-        store.set("full/first", true, Ttl::from_ms(500)?).await?;
-        sleep(4 * SECOND).await;
-        self.expect(
-            lock.is_held() && !store.has("full/first").await?,
-            "a lock ends, or an entry stays",
-        );
-        for entry in keys {
-            store.delete(entry.key.as_str(), None).await?;
+        sleep(SECOND).await;
+        store.delete_many(&self.ballast_keys()).await?;
+        store.set("emptied", value, None).await?;
+        engine.close().await;
+        let engine = Plimsoll::open(self.config_with_raft("quota: 1B", "")).await?;
+        if !engine.store("app:locks").await?.delete("emptied", None).await? {
+            self.fail(FULL_STORE_LIVES.broken("data above the quota is lost"));
         }
-        store.set("emptied", value(), None).await
-    }
-
-    #[track_caller]
-    fn expect(&self, holds: bool, otherwise: &str) {
-        if !holds {
-            self.fail(
-                FULL_STORE_LIVES
-                    .broken(otherwise)
-                    .witness(format_args!("program {} fills", self.seat)),
-            );
-        }
+        files.lock().set_room(None);
+        Ok(())
     }
 }

@@ -14,8 +14,8 @@ use super::program::{Program, SECOND};
 use crate::production::event_log::EventKind;
 use crate::production::remote_clients::has_reason;
 use crate::promises::{
-    DEADLINE_IS_REPORTED, EXECUTED_ONCE, LATER_WRITE_WINS, LOCK_FOLLOWS_ITS_ENTRY,
-    LOST_FOLDER_IS_NOTICED, NOT_EARLY, NOT_LATE, POSITION_IS_RIGHT, PROGRAMS_ARE_SERVED,
+    DEADLINE_IS_REPORTED, LATER_WRITE_WINS, LOCK_FOLLOWS_ITS_ENTRY, LOST_FOLDER_IS_NOTICED,
+    NOT_EARLY, NOT_LATE, POSITION_IS_RIGHT, PROGRAMS_ARE_SERVED,
 };
 
 const MINUTE: Duration = Duration::from_mins(1);
@@ -69,24 +69,6 @@ impl Program {
         }
         client.close().await;
         engine.close().await;
-        Ok(())
-    }
-
-    /// The disk stalls for longer than a write may take, so an increment has to resolve it.
-    pub(super) async fn count_during_a_stall(self) -> Result<()> {
-        let (_engine, store) = self.open_and_write().await?;
-        sleep(SECOND).await;
-        self.shared.lock().disk_delays.insert(self.computer, 6 * SECOND);
-        let recover = async {
-            sleep(SECOND).await;
-            self.shared.lock().disk_delays.remove(&self.computer);
-        };
-        let count = tokio::join!(store.increment("stalled", 1, Default::default()), recover).0?;
-        if count != 1 {
-            self.fail(
-                EXECUTED_ONCE.broken(format!("one increment on a stalled disk counts to {count}")),
-            );
-        }
         Ok(())
     }
 
@@ -209,14 +191,12 @@ impl Program {
         for store in [&memory, &first] {
             store.set("brief", true, Ttl::from_ms(20_000)?).await?;
         }
-        for cause in ["delete", "overwrite", "sleep", "move of the folder"] {
+        for cause in ["sleep", "move of the folder"] {
             let lock = self.pick(&stores).lock(cause, LockOptions::default().ttl(MINUTE)).await?;
             let lost = tokio::spawn(async move { lock.lost().await });
             sleep(self.up_to(self.pick(&[5, 1_000]))).await;
             self.log(EventKind::Major, format_args!("ends a lock by the {cause}"));
             match cause {
-                "delete" => _ = first.delete(cause, None).await?,
-                "overwrite" => first.set(cause, true, None).await?,
                 "sleep" => self.sleep_and_read([self.pick(&stores), &memory]).await?,
                 _ => root.rename_at("data", "moved").expect("the folder exists"),
             }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use madsim::task::NodeId as ProcessId;
 use plimsoll::node::NodeObserver;
 use plimsoll::raft::{Envelope, StateChange};
+use plimsoll::value::Shape;
 use plimsoll::{Lock, Value};
 use tokio::sync::oneshot;
 
@@ -15,6 +16,8 @@ use super::ledger::Ledger;
 use crate::choices::Choices;
 use crate::clients::Clients;
 use crate::production::event_log::{EventKind, EventLog};
+use crate::production::faults::FaultKind;
+use crate::production::meetings::{Meetings, StoreKind};
 use crate::production::runtime::now;
 use crate::production::schedule::Fault;
 use crate::promises::{AppliedCommands, HolderId, LockChecker, Violation};
@@ -51,10 +54,14 @@ pub(super) struct Seat {
     pub excused_until: Duration,
 }
 
-/// A write to a key of a CRDT store. None stands for a delete.
-pub(super) struct ReplicaWrite {
+/// A write to a key that only one seat writes.
+pub(super) struct OwnWrite {
+    pub request: u64,
+    /// None stands for a delete.
     pub value: Option<Value>,
-    pub is_acknowledged: bool,
+    pub shape: Shape,
+    /// None while the outcome is unknown.
+    pub has_happened: Option<bool>,
     /// Number of the node that served the folder when the write began.
     pub node: Option<u64>,
 }
@@ -78,8 +85,15 @@ pub(super) struct State {
     /// The guard of each lock, and the value of its entry.
     pub holders: BTreeMap<HolderId, (Weak<Lock>, Option<Value>)>,
     pub locks: LockChecker,
-    /// The writes of each seat to its own key in the durable (true) and the volatile CRDT store.
-    pub replica_writes: BTreeMap<(u8, bool), Vec<ReplicaWrite>>,
+    /// The writes by store, seat and number of the key.
+    pub own_writes: BTreeMap<(StoreKind, u8, usize), Vec<OwnWrite>>,
+    /// End of the last fault of each kind.
+    pub fault_ends: BTreeMap<FaultKind, Duration>,
+    pub meetings: Meetings,
+    /// Last time at which the store had ballast.
+    pub last_ballast: Option<Duration>,
+    /// The computer that is configured to found a cluster of its own.
+    pub founder: Option<u8>,
     /// Last time at which a process has ended without closing its engine.
     pub last_crash: Duration,
     /// Extra time of each operation of a disk, by computer.
@@ -105,7 +119,11 @@ impl Shared {
             applied: AppliedCommands::default(),
             holders: BTreeMap::new(),
             locks: LockChecker::default(),
-            replica_writes: BTreeMap::new(),
+            own_writes: BTreeMap::new(),
+            fault_ends: BTreeMap::new(),
+            meetings: Meetings::new(),
+            last_ballast: None,
+            founder: None,
             last_crash: Duration::ZERO,
             disk_delays: BTreeMap::new(),
             has_evicted_session: false,
@@ -119,7 +137,10 @@ impl Shared {
             let shared = weak.upgrade().expect("the run goes on");
             options.storage = shared.plan.storage_options();
             options.crdt_snapshot_bytes_min = 4_096;
-            options.probe = Some(Arc::new(Observer { shared, computer }));
+            // The ledger knows only the first cluster, so any answer of a second one is found wrong.
+            if shared.lock().founder != Some(computer) {
+                options.probe = Some(Arc::new(Observer { shared, computer }));
+            }
         }));
         shared
     }
@@ -156,9 +177,15 @@ impl State {
         self.last_number
     }
 
+    /// Returns true if the store may have rejected new data since that time.
+    pub fn was_full_since(&self, start: Duration) -> bool {
+        let last = self.last_ballast.max(self.fault_ends.get(&FaultKind::FullStore).copied());
+        last.is_some_and(|it| start < it + Duration::from_secs(1))
+    }
+
     /// The runtime may leak tasks that refer to this state.
     pub fn free_large_buffers(&mut self, plan: &Plan) {
-        (self.ledger, self.applied) = Default::default();
+        (self.ledger, self.applied, self.own_writes) = Default::default();
         self.clients = Clients::new(plan);
     }
 

@@ -8,6 +8,8 @@ use plimsoll::{ErrorKind, StoreHandle, Version, Watch, WatchQuery};
 use super::ledger::{WatchRecord, revision};
 use super::program::Program;
 use crate::production::event_log::EventKind;
+use crate::production::faults::FaultKind;
+use crate::production::meetings::{PLAIN, StoreKind};
 use crate::production::remote_clients::has_reason;
 use crate::production::runtime::now;
 use crate::promises::{WATCH_GOES_ON, WATCH_MISSES_NOTHING, WATCHES_CATCH_UP};
@@ -39,6 +41,7 @@ impl Program {
                 }
                 Err(error) => self.check_error("a watch", start, &error),
             }
+            self.meet(StoreKind::Raft, "watch", query.after.map_or(PLAIN, |_| "after"), start);
             sleep(self.up_to(500)).await;
         }
     }
@@ -98,6 +101,11 @@ impl Program {
                         sleep(self.up_to(8_000)).await;
                     }
                 }
+                Err(error)
+                    if error.message().contains("another node") && self.has_stuck_node(start) =>
+                {
+                    break;
+                }
                 ending => {
                     let is_compacted = ending.as_ref().is_err_and(|it| has_reason(it, "compacted"));
                     let since = if is_slow { start } else { now().saturating_sub(DELAY_MAX) };
@@ -110,6 +118,14 @@ impl Program {
             }
         }
         watch.position()
+    }
+
+    /// Returns true if a node has had a hung disk, or has refused calls, since that time.
+    fn has_stuck_node(&self, since: Duration) -> bool {
+        let ends = &self.shared.lock().fault_ends;
+        ends.get(&FaultKind::HangDisk)
+            .max(ends.get(&FaultKind::EmptyFounder))
+            .is_some_and(|end| since < *end + DELAY_MAX)
     }
 
     /// Checks that a watch without a change owes no old one, also no expiry.

@@ -146,6 +146,8 @@ impl Run {
             // These belong to the scenario `programs`.
             FaultKind::Sleep
             | FaultKind::DiskError
+            | FaultKind::EmptyFounder
+            | FaultKind::FullStore
             | FaultKind::RemoveLockFile
             | FaultKind::SilenceConnections => {}
         }

@@ -32,12 +32,22 @@ pub(crate) const WATCH_MISSES_NOTHING: Promise = Promise {
 
 pub(crate) const WATCH_GOES_ON: Promise = Promise {
     name: "watch goes on",
-    sentence: "a watch ends only with its engine, or if a fault or its reader has left it behind the kept changes",
+    sentence: "a watch ends only with its engine, on a node that is stuck, or if a fault or its reader has left it behind the kept changes",
 };
 
 pub(crate) const LOCK_FOLLOWS_ITS_ENTRY: Promise = Promise {
     name: "lock follows its entry",
     sentence: "a lock ends before its entry expires, and its holder soon learns of any loss",
+};
+
+pub(crate) const RELEASE_SPARES_OTHERS: Promise = Promise {
+    name: "release spares others",
+    sentence: "the release of a lock deletes only the entry of its holder",
+};
+
+pub(crate) const WRITES_ARE_READ: Promise = Promise {
+    name: "writes are read",
+    sentence: "each way to read a Raft store shows the last write of a key, with its shape",
 };
 
 pub(crate) const REPLICA_KEEPS_WRITES: Promise = Promise {
