@@ -1,5 +1,5 @@
 //! Tests for single CRDT replicas and for exchanges between replicas.
-#![cfg(all(feature = "blocking", feature = "cli", feature = "serde"))]
+#![cfg(all(feature = "gossip", feature = "raft"))]
 #![allow(clippy::unwrap_used)]
 
 mod helpers;

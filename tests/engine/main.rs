@@ -1,8 +1,9 @@
 //! Tests for the parts of the engine without IO: state machine, values, clocks, policies, history
 //! checkers and storage.
-#![cfg(all(feature = "blocking", feature = "cli", feature = "serde"))]
+#![cfg(all(feature = "gossip", feature = "raft"))]
 #![allow(clippy::unwrap_used)]
 
+#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "`cargo quick` uses a part"))]
 mod helpers;
 #[allow(dead_code, reason = "each test program uses a part")]
 #[path = "../support"]
@@ -16,14 +17,19 @@ mod support {
     pub mod writes;
 }
 
+#[cfg(feature = "store")]
 mod check_counterexamples;
+#[cfg(feature = "store")]
 mod check_histories;
-#[cfg(deliberate_bugs)]
+#[cfg(all(deliberate_bugs, feature = "store"))]
 mod check_mutants;
 mod check_properties;
 mod check_search;
+#[cfg(feature = "store")]
 mod history_appends;
+#[cfg(feature = "store")]
 mod history_file;
+#[cfg(feature = "store")]
 mod history_formats;
 mod hlc_properties;
 #[cfg(deliberate_bugs)]
@@ -34,9 +40,11 @@ mod policies;
 mod storage_beside;
 mod storage_contract;
 mod storage_format;
+#[cfg(feature = "fs")]
 mod storage_fs;
 #[cfg(deliberate_bugs)]
 mod storage_mutants;
 mod storage_runs;
+#[cfg(feature = "serde")]
 mod typed_values;
 mod value_properties;

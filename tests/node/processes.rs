@@ -118,6 +118,7 @@ fn history_stays_linearizable_while_processes_fail() {
         faults += 1;
         fault.happen(&mut processes, &links, victim);
     }
+    load.wait_for(300);
     let done = load.finish(runtime.handle(), || processes.logs());
     println!("{faults} faults, {:?}", links.counts());
     assert!(done.done > 300, "{done:?}\n{}", processes.logs());
@@ -156,6 +157,7 @@ fn node_with_a_full_disk_stops_and_catches_up_after_space_is_freed() {
         processes.run(FULL);
         processes.catches_up(FULL);
     }
+    load.wait_for(300);
     let done = load.finish(runtime.handle(), || processes.logs());
     assert!(done.done > 300, "{done:?}\n{}", processes.logs());
     assert!(!processes.logs().contains("panicked"), "{}", processes.logs());

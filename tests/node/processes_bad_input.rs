@@ -156,9 +156,8 @@ fn process_with_few_file_handles_rejects_excess_connections() {
     assert!(full > 300, "{full} of {}: {:?}", told.len(), told.first());
     // It opens files of its own all the while: for snapshots, and segments of the log.
     let load = Load::start(runtime.handle(), 4, |n| processes.client_options(1 + n % (NODES - 1)));
-    std::thread::sleep(Duration::from_secs(6));
-    let done = load.finish(runtime.handle(), || processes.logs());
-    assert!(done.done > 100, "{done:?}");
+    load.wait_for(500);
+    load.finish(runtime.handle(), || processes.logs());
     drop((taken, strangers));
     processes.become_equal();
     assert!(!processes.logs().contains("has stopped"), "{}", processes.logs());

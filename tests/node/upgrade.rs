@@ -127,6 +127,7 @@ fn history_stays_linearizable_during_an_upgrade() {
         }
     }
     (0..3).for_each(|node| cluster.wait_for_log(node, "format=2"));
+    load.wait_for(100);
     let done = load.finish(runtime.handle(), || cluster.logs());
     assert!(done.done > 100, "{done:?}");
     cluster.become_equal();

@@ -1,5 +1,5 @@
 //! Tests for a Raft member that is driven step by step.
-#![cfg(all(feature = "blocking", feature = "cli", feature = "serde"))]
+#![cfg(all(feature = "gossip", feature = "raft"))]
 #![allow(clippy::unwrap_used)]
 
 mod helpers;

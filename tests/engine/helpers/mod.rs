@@ -7,4 +7,5 @@ pub mod machine;
 pub mod searches;
 pub mod storage_runs;
 pub mod tiny;
+#[cfg(feature = "store")]
 pub mod verdicts;

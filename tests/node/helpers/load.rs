@@ -74,6 +74,15 @@ impl Load {
         Self { recorder, workers, is_over, follower, followed, last }
     }
 
+    /// Waits until more than this many calls have succeeded, and a third as many changes have arrived.
+    pub fn wait_for(&self, calls: usize) {
+        crate::support::wait::wait_until("the calls of the load", || {
+            let history = &self.recorder.lock().unwrap().history;
+            history.calls.iter().filter(|call| matches!(call.outcome, Ended::Ok(_))).count() > calls
+                && self.followed.borrow().delivered > calls as u64 / 3
+        });
+    }
+
     /// Stops the clients and checks the result: the history must be linearizable, and the follower
     /// must have seen all changes.
     pub fn finish(mut self, runtime: &Handle, explain: impl Fn() -> String) -> Done {
