@@ -13,9 +13,9 @@ use crate::core::raft;
 /// Progress of the cluster from the first format version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FormatPhase {
-    /// Some member may run an older release.
+    /// Some member runs an older release.
     Mixed,
-    /// The node is starting, or all members know a newer format and the leader is about to switch.
+    /// The node knows of no older member. The leader switches once it has heard from all.
     Expected,
     /// The cluster has this format version.
     Switched(u8),
@@ -37,10 +37,10 @@ impl FormatPhase {
         let format = self.format().max(node.machine().format());
         if format > FIRST_FORMAT {
             Self::Switched(format)
-        } else if node.common_format() > FIRST_FORMAT {
-            Self::Expected
-        } else {
+        } else if node.has_member_without_shapes() {
             Self::Mixed
+        } else {
+            Self::Expected
         }
     }
 

@@ -35,8 +35,14 @@ impl Node {
     }
 
     /// Returns the newest format of which this node knows that all members know it.
-    pub(crate) fn common_format(&self) -> u8 {
+    fn common_format(&self) -> u8 {
         self.members.keys().map(|id| self.known_format(id)).fold(u8::MAX, u8::min)
+    }
+
+    /// Returns true if a member is known to lack shapes. One that has not connected may well have them.
+    pub(crate) fn has_member_without_shapes(&self) -> bool {
+        self.known_format(&self.id) == FIRST_FORMAT
+            || self.members.keys().any(|id| self.known_formats.get(id) == Some(&FIRST_FORMAT))
     }
 
     /// Returns the format of the state machine after all entries of the log.
@@ -70,7 +76,8 @@ impl Node {
     ) -> Result<Bytes, ForwardRejection> {
         self.propose_switch_if_due(command.format.max(SHAPES_FORMAT), now);
         let format = self.leadership.map_or(command.format, |leadership| leadership.format);
-        if format < command.format && format < self.common_format() {
+        let expects_shapes = format == FIRST_FORMAT && !self.has_member_without_shapes();
+        if format < command.format && (expects_shapes || format < self.common_format()) {
             // The switch is about to follow, so the write waits for it.
             return Err(ForwardRejection::Busy);
         }

@@ -113,7 +113,7 @@ impl CrdtHandle {
             FormatPhase::Switched(_) => Ok(true),
             FormatPhase::Mixed => Ok(false),
             FormatPhase::Expected => Err(Error::unavailable(
-                "the node keeps nulls, empty lists and bytes only after it has heard from a leader; try again",
+                "the cluster keeps nulls, empty lists and bytes once a leader has met all members; start them, and try again",
             )
             .with_outcome(Outcome::None)),
         }
