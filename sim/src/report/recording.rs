@@ -23,6 +23,8 @@ const LATE_US: u64 = 20_000;
 
 /// First words of the events that are faults.
 const FAULT_WORDS: [&str; 5] = ["fault: ", "loses power", "is killed", "crashes", "ends, and"];
+/// Event with which the last check of Raft begins. The stop of that node is no fault.
+pub(crate) const LAST_REPLACEMENT: &str = "is replaced by a new member";
 /// Invariants whose page opens on the disk of one node.
 const STORAGE_INVARIANTS: [&str; 8] = [
     "nothing forgotten",
@@ -148,7 +150,8 @@ impl Recording {
     /// Lists the faults, and the crashes that they cause later, such as a second one after a restart.
     fn faults(&self) -> Vec<String> {
         let (mut faults, mut last_time) = (Vec::new(), "");
-        for explain::Event { time, lane, text, .. } in self.rows.iter().filter(|row| row.is_fault) {
+        let rows = self.rows.iter().take_while(|row| row.text != LAST_REPLACEMENT);
+        for explain::Event { time, lane, text, .. } in rows.filter(|row| row.is_fault) {
             let place = if lane.is_empty() { String::new() } else { format!(", {lane}") };
             match text.strip_prefix("fault: ") {
                 Some(fault) => faults.push(format!("{time}{place}: {fault}")),

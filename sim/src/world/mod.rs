@@ -173,9 +173,9 @@ impl World {
         &mut self.run.choices
     }
 
-    /// Returns the number of requests that the nodes have been sent.
-    pub(crate) const fn request_count(&self) -> u64 {
-        self.run.request_count
+    /// Returns the number of requests that the nodes have been sent, without those of the last check.
+    pub(crate) fn request_count(&self) -> u64 {
+        self.raft.latecomer.map_or(self.run.request_count, |(_, before)| before)
     }
 
     /// Calls `run_to_end`, and reports a panic as a violation by the node of the last trace entry.

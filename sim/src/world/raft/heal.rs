@@ -15,6 +15,7 @@ use crate::promises::{
     CONVERGED_AFTER_HEALING, LEADER_AFTER_HEALING, Violation, check_compacted, check_idle_node,
     check_matches_leader, check_operations_resolved, check_recomputed, check_removed_node,
 };
+use crate::report::recording::LAST_REPLACEMENT;
 use crate::trace::Seconds;
 use crate::world::events::{HostIndex, RaftEvent};
 use crate::world::host::Host;
@@ -106,7 +107,7 @@ impl RaftPart<'_> {
         self.check_all_members_are_up()?;
 
         let last_applied_index = leader_node.applied();
-        if let Some(index) = self.raft.latecomer {
+        if let Some((index, _)) = self.raft.latecomer {
             if !self.is_voter(index) {
                 let details = format!("{} cannot join the quiet cluster", NodeName(index));
                 return Err(CONVERGED_AFTER_HEALING.broken(details));
@@ -114,9 +115,9 @@ impl RaftPart<'_> {
         } else if let Some(index) =
             self.hosts.indexes().find(|it| *it != leader && self.tolerates_disk_loss_of(*it))
         {
-            self.run.record_text(Some(index), "is replaced by a new member", last_applied_index);
+            self.run.record_text(Some(index), LAST_REPLACEMENT, last_applied_index);
             self.inject_raft_fault(Fault::new(FaultKind::LostDisk).at(index).lasting(1))?;
-            self.raft.latecomer = Some(index);
+            self.raft.latecomer = Some((index, self.run.request_count));
             self.run.schedule_after(2 * CATCH_UP_US, RaftEvent::ExpectSameState);
             return Ok(());
         }

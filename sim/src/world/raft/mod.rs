@@ -62,8 +62,8 @@ pub(super) struct RaftCluster {
     pub checker: Checker,
     /// Postponed fault that will destroy all disks but one during the next election, or None.
     pending_majority_loss: Option<Fault>,
-    /// Host of the member that joins after the last write.
-    latecomer: Option<HostIndex>,
+    /// Host of the member that joins after the last write, and the number of requests before that.
+    pub latecomer: Option<(HostIndex, u64)>,
     clock_errors: ClockErrors,
     pub stability: Stability,
 }
