@@ -220,8 +220,11 @@ testPage("crashed engine is replaced", async () => {
   // The engine crashes if a function that it imports throws.
   await page.workers()[0].evaluate(() => {
     const now = performance.now.bind(performance);
+    // The worker also calls the engine by itself, so the fault waits for the script.
+    let hasScript = false;
+    addEventListener("message", () => (hasScript = true));
     performance.now = () => {
-      if (new Error().stack.includes("wasm-function")) throw new Error("simulated fault");
+      if (hasScript && new Error().stack.includes("wasm-function")) throw new Error("simulated fault");
       return now();
     };
   });
