@@ -514,7 +514,8 @@ async fn engine_serves_http_until_it_is_closed() {
     store.set("k", 1, None).await.unwrap();
     let mut watch = store.watch(&WatchQuery::default()).await.unwrap();
     let address: SocketAddr = address.parse().unwrap();
-    assert_eq!(get(address, "/readyz").await.status, 200);
+    // The CRDT replicas start beside Raft, and may take longer than the first write.
+    eventually("ready", async || (get(address, "/readyz").await.status == 200).then_some(())).await;
     let told = Metrics::of(address).await;
     assert_eq!(told.value("plimsoll_watches"), 1.0);
     assert_eq!(told.value("plimsoll_sessions"), 1.0);
