@@ -3,11 +3,11 @@
 use crate::helpers::persist_to;
 use crate::helpers::{Cluster, member};
 use plimsoll::clock::UnixMillis;
-use plimsoll::entry::{Condition, Key};
+use plimsoll::entry::{Condition, Key, Ttl};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{
-    Action, Command, CommandResult, KeyRef, QualifiedKey, SessionId, SessionStamp, Write,
-    WriteResult,
+    Action, Command, CommandResult, KeyRef, NEWEST_FORMAT, QualifiedKey, SessionId, SessionStamp,
+    Write, WriteResult,
 };
 use plimsoll::limits::RAFT_MEMBERS_MAX;
 use plimsoll::raft::{
@@ -15,7 +15,7 @@ use plimsoll::raft::{
     Request, RequestId, Role, Success, force_new_cluster,
 };
 use plimsoll::storage::{Batch, HardState, SnapshotMeta, StoredEntry};
-use plimsoll::value::{Encoded, Value};
+use plimsoll::value::{Encoded, Shape, Value};
 use raft::eraftpb::MessageType;
 
 const A: RaftId = RaftId(1);
@@ -23,10 +23,14 @@ const B: RaftId = RaftId(2);
 const C: RaftId = RaftId(3);
 
 fn put(key: &str, value: &str) -> Action {
+    put_with(key, value, &Shape::Implied, None)
+}
+
+fn put_with(key: &str, value: &str, shape: &Shape, ttl: Option<Ttl>) -> Action {
     let key = QualifiedKey::new(&Keyspace::new("app").unwrap(), &Key::new(key).unwrap());
-    let value = Encoded::new(&Value::from(value)).unwrap();
+    let value = Encoded::with_shape(&Value::from(value), shape).unwrap();
     Action::Write {
-        write: Write::Put { key, value, ttl: None, condition: Condition::None },
+        write: Write::Put { key, value, ttl, condition: Condition::None },
         make_room: false,
     }
 }
@@ -94,6 +98,30 @@ fn read_on_any_node_sees_completed_writes_of_other_nodes() {
     let digests: Vec<_> =
         cluster.hosts.values().map(|host| host.node.as_ref().unwrap().machine().digest()).collect();
     assert!(digests.windows(2).all(|pair| pair[0] == pair[1]), "{digests:?}");
+}
+
+#[test]
+fn only_a_shape_waits_until_the_leader_has_met_all_members() {
+    for (format_of_last, kept) in [(NEWEST_FORMAT, Shape::Bytes), (1, Shape::Implied)] {
+        let mut cluster = elected(3);
+        let at = leader(&cluster);
+        let last = if at == C { B } else { C };
+        for id in [A, B, C].into_iter().filter(|id| *id != last) {
+            cluster.with(at, |node, _| node.handle_known_format(id, NEWEST_FORMAT));
+        }
+        let now = cluster.now(at).wall;
+        let deadline = Ttl::until(UnixMillis(now.0 + 60_000), now);
+        write(&mut cluster, at, put_with("expiring", "v", &Shape::Implied, Some(deadline)));
+
+        let shaped = Command::new(put_with("k", "v", &Shape::Bytes, None));
+        let request = cluster.request(at, Request::Write(shaped), 60_000);
+        cluster.tick(10, None);
+        assert!(cluster.response(at, request).is_none());
+        cluster.with(at, |node, _| node.handle_known_format(last, format_of_last));
+        cluster.tick(10, None);
+        let record = cluster.node(at).machine().get(KeyRef { keyspace: "app", key: b"k" }, now);
+        assert_eq!(record.unwrap().value.shape(), kept);
+    }
 }
 
 #[test]

@@ -46,6 +46,12 @@ impl super::Action {
         self.writes().iter().map(format).fold(FIRST_FORMAT, u8::max)
     }
 
+    pub(crate) fn has_shape(&self) -> bool {
+        self.writes()
+            .iter()
+            .any(|it| matches!(it, super::Write::Put { value, .. } if value.has_shape()))
+    }
+
     /// Removes what a format version can't express.
     pub(crate) fn reduce_to_format(&mut self, format: u8) {
         for write in self.writes_mut() {

@@ -5,8 +5,8 @@
 //! 2. When all voters and learners know version 2, the leader appends the entry that switches. It
 //!    switches to a later version only for a command that needs it, because there is no way back.
 //! 3. Until its log has that entry, the leader removes from each command what the format can't
-//!    express. So does a follower that forwards a write to an older leader. In version 1, such a write
-//!    waits instead, unless a member is known to be older.
+//!    express. So does a follower that forwards a write to an older leader. In version 1, a write with
+//!    a shape waits instead, unless a member is known to be older.
 //!
 //! A member receives an entry only after all earlier ones, so nothing new reaches it before the
 //! switch. A member that returns to an older release in the meantime stops at the switch, and
@@ -77,8 +77,12 @@ impl Node {
     ) -> Result<Bytes, ForwardRejection> {
         self.propose_switch_if_due(command.format.max(SHAPES_FORMAT), now);
         let format = self.leadership.map_or(command.format, |leadership| leadership.format);
-        let expects_shapes = format == FIRST_FORMAT && !self.has_member_without_shapes();
-        if format < command.format && (expects_shapes || format < self.common_format()) {
+        let expects_shapes = || {
+            format == FIRST_FORMAT
+                && !self.has_member_without_shapes()
+                && command.decode().action.has_shape()
+        };
+        if format < command.format && (expects_shapes() || format < self.common_format()) {
             // The switch follows once all members have connected, so the write waits for it.
             return Err(ForwardRejection::Busy);
         }
