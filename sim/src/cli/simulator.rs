@@ -179,6 +179,10 @@ pub(super) fn search_for_bugs<S: Simulator, Jobs: Iterator<Item = S::Job> + Send
     jobs_for: impl Fn(&'static str) -> (Jobs, &'static str),
 ) -> ExitCode {
     let (part, parts) = simulator.options().part.unwrap_or((1, 1));
+    if part > bugs.len().max(1) {
+        eprintln!("error: part {part} is empty, because there are only {} bugs", bugs.len());
+        return ExitCode::from(2);
+    }
     let bugs = bugs.iter().skip(part - 1).step_by(parts);
     if simulator.options().list {
         let visible = bugs.filter(|bug| S::INVISIBLE_BUGS.iter().all(|it| it.name != **bug));

@@ -140,7 +140,8 @@ impl Violation {
     ///
     /// The page shows the last such event of that node. Without a node, it shows the first of any.
     /// The first line of the details names further witnesses by number: `step 7`, `request 7`,
-    /// `at index 7`, `revision 7`, `update 7`, `holder 7` and `watch 7`.
+    /// `at index 7`, `revision 7`, `update 7`, `holder 7` and `watch 7`. The version of an entry names
+    /// the steps of updates that have put and read it.
     pub(crate) fn witness(self, event: impl fmt::Display) -> Self {
         self.with_details(&format!("{WITNESS}{event}"))
     }

@@ -255,6 +255,12 @@ impl Recording {
         for number in numbers_after(headline, "update") {
             found.extend(self.latest(20, |_, row| numbers_after(&row.text, "update") == [number]));
         }
+        for version in headline.split("version: ").skip(1).filter_map(|it| it.split(',').next()) {
+            let end = format!(" as {version}");
+            found.extend(self.first_and_last(|_, row| {
+                row.text.contains(" in update ") && row.text.ends_with(&end)
+            }));
+        }
         // Each client of a node numbers its own watches.
         let client = numbers_after(headline, "of client");
         for word in ["holder", "watch"] {

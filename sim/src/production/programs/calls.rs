@@ -180,6 +180,10 @@ impl Program {
     ) -> Result<ResolvedWrite> {
         while !has_reason(&error, "session_expired") && !self.is_closing() {
             sleep(self.up_to(1_000)).await;
+            // An empty founder leaves no write in doubt, so only an older one can meet it.
+            while self.shared.lock().expects_founder && !self.is_closing() {
+                sleep(self.up_to(3_000)).await;
+            }
             let (start, result) = (now(), self.call(what, store.resolve(&error)).await);
             self.meet(StoreKind::Raft, "resolve", PLAIN, start);
             error = match result {

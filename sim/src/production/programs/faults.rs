@@ -274,11 +274,17 @@ impl Faults {
             .set_blocked_links(isolated.flat_map(|it| links_of(it.1)).collect());
     }
 
-    pub fn record(&self, fault: Fault, length: Duration, details: &str) {
+    fn record(&self, fault: Fault, length: Duration, details: &str) {
+        self.announce(fault, details);
         let mut state = self.shared.lock();
-        state.faults.push(fault);
         let end = state.fault_ends.entry(fault.kind).or_default();
         *end = (now() + length).max(*end);
+    }
+
+    /// Adds a fault to the schedule and the report. No call has met it yet.
+    pub fn announce(&self, fault: Fault, details: &str) {
+        let mut state = self.shared.lock();
+        state.faults.push(fault);
         let text = format_args!("fault: {}{details}", fault.kind.as_str());
         state.event_log.add(Some(fault.host), EventKind::Major, text);
     }

@@ -191,8 +191,11 @@ impl Run {
         let [downtime, length] =
             [(1, 3_000), (6_000, 9_000)].map(|it| Duration::from_millis(rng.between(it.0, it.1)));
         // The schedule needs this fault also if the run fails while it waits.
-        self.recover().await.inspect_err(|_| self.shared.lock().faults.push(fault))?;
-        self.faults.record(fault, length, &format!(" for {length:?}"));
+        self.faults.announce(fault, &format!(" for {length:?}, once the other faults are over"));
+        self.shared.lock().expects_founder = true;
+        self.recover().await?;
+        self.shared.lock().expects_founder = false;
+        self.shared.lock().fault_ends.insert(fault.kind, now() + length);
         self.shared.lock().founder = Some(fault.host);
         self.faults.erase(fault.host, downtime);
         self.run_for(length).await?;

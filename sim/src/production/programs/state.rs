@@ -94,6 +94,8 @@ pub(super) struct State {
     pub last_ballast: Option<Duration>,
     /// The computer that is configured to found a cluster of its own.
     pub founder: Option<u8>,
+    /// True while such a founder waits for the end of the other faults.
+    pub expects_founder: bool,
     /// Last time at which a process has ended without closing its engine.
     pub last_crash: Duration,
     /// Extra time of each operation of a disk, by computer.
@@ -124,6 +126,7 @@ impl Shared {
             meetings: Meetings::new(),
             last_ballast: None,
             founder: None,
+            expects_founder: false,
             last_crash: Duration::ZERO,
             disk_delays: BTreeMap::new(),
             has_evicted_session: false,
