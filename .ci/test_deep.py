@@ -56,6 +56,22 @@ class Deep(unittest.TestCase):
         self.assertNotEqual(self.record("programs-1")["covered"], self.record("programs-2")["covered"])
         self.deep("programs-2", FIRST_SEED="5")
         self.assertEqual(self.record("programs-2")["covered"], "7 seeds, first seed 5")
+        self.deep("programs", FIRST_SEED="5")
+        self.assertEqual([self.record(f"programs-{part}")["seed"] for part in (1, 2)], ["5", "1000005"])
+
+    def test_failed_search_keeps_its_seeds_until_it_passes(self):
+        self.deep("nodes", BROKEN="nodes", FIRST_SEED="5")
+        self.commit("src/lib.rs")
+        self.deep("nodes")
+        self.assertEqual(self.record("nodes")["covered"], "7 seeds, first seed 5")
+        self.deep("nodes")
+        self.assertNotEqual(self.record("nodes")["seed"], "5")
+
+    def test_record_with_a_merge_conflict_is_no_result(self):
+        self.deep("nodes")
+        self.commit(".ci/records/nodes.json", "<<<<<<< HEAD")
+        self.assertEqual(self.deep("page"), (0, set()))
+        self.assertRegex((self.root / "docs/verification.md").read_text(), "`nodes`.* unreadable")
 
     def test_failed_build_is_recorded_and_uncommitted_code_is_not(self):
         self.assertEqual(self.deep("nodes", "move", BROKEN="build_simulators"), (1, {"move"}))
