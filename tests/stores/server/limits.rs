@@ -136,6 +136,10 @@ async fn slow_readers_hold_limited_memory_for_a_limited_time() {
     }
     let mut readers = Vec::new();
     let mut status = *b"HTTP/1.1 200";
+    // On a busy machine, the first readers would time out. A paused clock stands still while a blocking task runs.
+    let (holds_clock, released) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || released.recv());
+    tokio::time::pause();
     while &status == b"HTTP/1.1 200" {
         assert!(readers.len() * (24 << 20) <= SERVER_BUFFER_BYTES_MAX);
         let mut reader = send_text(&served, &format!("GET {CACHE}/entries HTTP/1.1\r\n\r\n")).await;
@@ -143,6 +147,8 @@ async fn slow_readers_hold_limited_memory_for_a_limited_time() {
         readers.push(reader);
     }
     assert_eq!(&status, b"HTTP/1.1 429");
+    tokio::time::resume();
+    drop(holds_clock);
 
     skip_ms(SERVER_IDLE_MS_MAX).await;
     skip_ms(SERVER_IDLE_MS_MAX).await;
