@@ -218,7 +218,8 @@ impl Faulty {
 
     async fn write<T>(&self, write: impl Future<Output = Result<T>>) -> Result<T> {
         self.check_up()?;
-        let unknown = Err(Error::timeout("no answer").with_outcome(Outcome::Unknown));
+        let error = Error::timeout("no answer").with_detail("reason", "stopping");
+        let unknown = Err(error.with_outcome(Outcome::Unknown));
         let fault = self.faults.lock().unwrap().pop_front();
         match fault {
             None => write.await,
@@ -340,6 +341,7 @@ async fn write_in_flight_is_removed_after_the_caller_has_given_up() {
     store.plan(Fault::AnswerLost);
     let error = jobs.lock("other", one_attempt()).await.unwrap_err();
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::Timeout, Some(Outcome::Unknown)));
+    assert_eq!(reason(&error), "stopping");
 
     for expected in ["put other", "delete other", "put k", "delete k"] {
         let event = watch.next(Some(PROMPTLY)).await.unwrap().unwrap().events.remove(0);

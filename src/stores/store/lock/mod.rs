@@ -420,9 +420,13 @@ impl State {
             (Obstacle::SlowStore, _) => {
                 Error::timeout("a write takes more than half of the ttl; set a longer ttl")
             }
-            // The details could name a write, which the lock resolves itself.
+            // The other details could name a write, which the lock resolves itself.
             (Obstacle::Failure, Some(error)) if error.outcome() == Some(Outcome::Unknown) => {
-                Error::new(error.kind(), error.message())
+                let plain = Error::new(error.kind(), error.message());
+                match error.detail("reason") {
+                    Some(reason) => plain.with_detail("reason", reason.clone()),
+                    None => plain,
+                }
             }
             (Obstacle::Failure, Some(error)) => error.clone(),
             (Obstacle::Failure, None) => Error::timeout("the store did not answer in time"),
