@@ -183,8 +183,11 @@ impl Clients {
         if executed_at == Some(reported) {
             return Ok(());
         }
-        let where_executed =
-            executed_at.map_or("not at all".to_owned(), |position| format!("at {position}"));
+        let where_executed = match executed_at {
+            None => "not at all".to_owned(),
+            Some(position) if position.epoch != reported.epoch => "in another epoch".to_owned(),
+            Some(position) => format!("at {position}"),
+        };
         Err(REPORTED_POSITION_IS_RIGHT.broken(format!(
             "request {} ({}): the response names {reported}, but the state machines executed it {where_executed}",
             operation.request_id.0, operation.request

@@ -40,8 +40,7 @@ pub(super) struct Host {
     pub process_state: ProcessState,
     /// Handle of the running node, or None if no node runs.
     pub node_handle: Option<NodeHandle>,
-    /// Copy of the node's state machine, from which simulated clients read. Each request updates
-    /// it.
+    /// Copy of the node's state machine, from which simulated clients read. Each read updates it.
     pub readable_state_machine: StateMachine,
     pub is_paused: bool,
     /// Simulated time at which the node's process last resumed after a pause, in microseconds.

@@ -220,9 +220,10 @@ impl SharedState {
 
         // A read returns a log index, but no data. The simulated client takes the data from a copy
         // of the node's state machine. So refresh that copy, and return the index of the copy.
-        let latest_state = handle.published().borrow().clone();
-        self.lock().host_mut(node).readable_state_machine = latest_state.machine;
+        // A node that can't serve reads may still lack the epoch of its cluster.
         if let Ok(Success::Read { index }) = &mut result {
+            let latest_state = handle.published().borrow().clone();
+            self.lock().host_mut(node).readable_state_machine = latest_state.machine;
             *index = latest_state.applied;
         }
 
