@@ -101,7 +101,43 @@ fn read_on_any_node_sees_completed_writes_of_other_nodes() {
 }
 
 #[test]
-fn only_a_shape_waits_until_the_leader_has_met_all_members() {
+fn update_from_a_fast_clock_waits_until_the_leader_has_met_all_members() {
+    let mut cluster = elected(3);
+    let at = leader(&cluster);
+    let last = if at == C { B } else { C };
+    for id in [A, B, C].into_iter().filter(|id| *id != last) {
+        cluster.with(at, |node, _| node.handle_known_format(id, NEWEST_FORMAT));
+    }
+    write(&mut cluster, at, put_with("k", "v", &Shape::Implied, Ttl::from_ms(60_000).unwrap()));
+    let stored = |cluster: &Cluster| {
+        let key = KeyRef { keyspace: "app", key: b"k" };
+        let record = cluster.node(at).machine().get(key, UnixMillis(0)).unwrap();
+        (record.version, record.deadline.unwrap())
+    };
+    let update = |cluster: &Cluster, clock_error_ms| {
+        let (version, deadline) = stored(cluster);
+        let ttl = Ttl::until(deadline, cluster.now(at).wall.after(clock_error_ms));
+        let mut action = put_with("k", "new", &Shape::Implied, Some(ttl));
+        if let Action::Write { write: Write::Put { condition, .. }, .. } = &mut action {
+            *condition = Condition::Version(version);
+        }
+        action
+    };
+    let from_right_clock = update(&cluster, 0);
+    assert!(matches!(write(&mut cluster, at, from_right_clock), CommandResult::Written(_)));
+
+    let (before, from_fast_clock) = (stored(&cluster), Command::new(update(&cluster, 50_000)));
+    cluster.request(at, Request::Write(from_fast_clock), 60_000);
+    cluster.tick(10, None);
+    assert_eq!(stored(&cluster), before);
+    cluster.with(at, |node, _| node.handle_known_format(last, NEWEST_FORMAT));
+    cluster.tick(10, None);
+    assert_ne!(stored(&cluster).0, before.0);
+    assert_eq!(stored(&cluster).1, before.1);
+}
+
+#[test]
+fn shape_waits_until_the_leader_has_met_all_members() {
     for (format_of_last, kept) in [(NEWEST_FORMAT, Shape::Bytes), (1, Shape::Implied)] {
         let mut cluster = elected(3);
         let at = leader(&cluster);

@@ -37,7 +37,7 @@ impl FormatPhase {
         let format = self.format().max(node.machine().format());
         if format > FIRST_FORMAT {
             Self::Switched(format)
-        } else if node.has_member_without_shapes() {
+        } else if node.has_member_without(SHAPES_FORMAT) {
             Self::Mixed
         } else {
             Self::Expected

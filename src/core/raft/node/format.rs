@@ -6,7 +6,8 @@
 //!    switches to a later version only for a command that needs it, because there is no way back.
 //! 3. Until its log has that entry, the leader removes from each command what the format can't
 //!    express. So does a follower that forwards a write to an older leader. In version 1, a write with
-//!    a shape waits instead, unless a member is known to be older.
+//!    a shape waits instead, unless a member is known to be older. So does an update, as long as
+//!    the loss of its deadline would end the entry early.
 //!
 //! A member receives an entry only after all earlier ones, so nothing new reaches it before the
 //! switch. A member that returns to an older release in the meantime stops at the switch, and
@@ -16,7 +17,7 @@ use bytes::Bytes;
 
 use super::Node;
 use super::writes::EncodedCommand;
-use crate::core::kv::{FIRST_FORMAT, LogEntry, SHAPES_FORMAT, encode_command};
+use crate::core::kv::{DEADLINES_FORMAT, FIRST_FORMAT, LogEntry, SHAPES_FORMAT, encode_command};
 use crate::core::raft::message::ForwardRejection;
 use crate::core::raft::{Now, RaftId};
 use crate::core::types::limits::RAFT_MEMBERS_MAX;
@@ -40,10 +41,20 @@ impl Node {
         self.members.keys().map(|id| self.known_format(id)).fold(u8::MAX, u8::min)
     }
 
-    /// Returns true if a member is known to lack shapes. One that has not connected may well have them.
-    pub(crate) fn has_member_without_shapes(&self) -> bool {
-        self.known_format(&self.id) == FIRST_FORMAT
-            || self.members.keys().any(|id| self.known_formats.get(id) == Some(&FIRST_FORMAT))
+    /// Returns true if a member is known to lack a format. One that has not connected may well have it.
+    pub(crate) fn has_member_without(&self, format: u8) -> bool {
+        self.known_format(&self.id) < format
+            || self
+                .members
+                .keys()
+                .filter_map(|id| self.known_formats.get(id))
+                .any(|it| *it < format)
+    }
+
+    /// Returns true if the leader removes deadlines only because a member has not connected.
+    pub(super) fn expects_deadlines(&self) -> bool {
+        self.leadership.is_some_and(|it| it.format.max(self.common_format()) < DEADLINES_FORMAT)
+            && !self.has_member_without(DEADLINES_FORMAT)
     }
 
     /// Returns the format of the state machine after all entries of the log.
@@ -79,7 +90,7 @@ impl Node {
         let format = self.leadership.map_or(command.format, |leadership| leadership.format);
         let expects_shapes = || {
             format == FIRST_FORMAT
-                && !self.has_member_without_shapes()
+                && !self.has_member_without(SHAPES_FORMAT)
                 && command.decode().action.has_shape()
         };
         if format < command.format && (expects_shapes() || format < self.common_format()) {

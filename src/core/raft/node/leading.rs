@@ -150,13 +150,20 @@ impl Node {
         for write in command.action.writes_mut() {
             let Write::Put { ttl: Some(ttl), .. } = *write else { continue };
             let Some(deadline) = ttl.deadline() else { continue };
-            let logged = match self.machine.kept_deadline(write, clock.lag_ms) {
+            let kept = self.machine.kept_deadline(write, clock.lag_ms);
+            let logged = match kept {
                 // The condition will fail, or a follower has applied the entry before the leader.
                 // If that entry is newer than the lag, the client has read it with this lag.
                 None if ttl.is_kept() => (lag_index <= self.applied_index).then_some(deadline),
                 kept => clock.logged_deadline(deadline, kept, &clocks, now),
             };
-            write.set_deadline(logged.ok_or(ForwardRejection::Busy)?);
+            let logged = logged.ok_or(ForwardRejection::Busy)?;
+            // The leader must not correct the milliseconds: sessions recognize a retry by them.
+            let is_update = ttl.is_kept() || kept.is_some();
+            if is_update && clock.ends_early(ttl.as_ms(), logged, now) && self.expects_deadlines() {
+                return Err(ForwardRejection::Busy);
+            }
+            write.set_deadline(logged);
         }
         Ok(EncodedCommand::new(&command, encode_command(&command)))
     }
