@@ -6,6 +6,7 @@ use madsim::time::sleep;
 use plimsoll::{Entry, ErrorKind, StoreHandle, Ttl, UpdateOptions, Value};
 
 use super::calls::is_in_doubt;
+use super::ledger::{DEADLINE_ERROR_MS, revision};
 use super::program::{Program, SECOND};
 use crate::production::event_log::EventKind;
 use crate::production::meetings::{PLAIN, StoreKind};
@@ -77,9 +78,12 @@ impl Program {
 
     fn check_windows(&self, entries: &[Entry]) {
         let deadline = |entry: &Entry| entry.expires_at.map_or(u64::MAX, |it| it.0);
+        let exact_from = self.shared.lock().ledger.exact_from.unwrap_or(u64::MAX);
         for pair in entries.windows(2).filter(|pair| count(Some(&pair[1].value)) > 1) {
             let (old, new) = (deadline(&pair[0]), deadline(&pair[1]));
-            if new != old {
+            let is_allowed = revision(Some(pair[1].version)) < exact_from
+                && (old - DEADLINE_ERROR_MS..u64::MAX).contains(&new);
+            if new != old && !is_allowed {
                 self.fail(if new < old { NOT_EARLY } else { NOT_LATE }.broken(format!(
                     "an increment moves the deadline from {:?} to {:?}",
                     pair[0], pair[1]

@@ -36,6 +36,8 @@ pub(super) struct Ledger {
     pub had_wrong_clock: bool,
     /// Last time at which a disk has hung.
     pub hung_ms: Option<u64>,
+    /// First revision with exact deadlines. A cluster lacks them until a leader has met all members.
+    pub exact_from: Option<u64>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -144,8 +146,8 @@ impl Ledger {
                     format!("the command at index {index} deletes the next owner of {}", key.1);
                 return Err(RELEASE_SPARES_OTHERS.broken(details));
             }
-            // A counter can reach the value of a put.
-            let has_puts = key.0 != "locks";
+            // A counter or an entry of the engine itself can have the value of a put.
+            let has_puts = ["left", "right", "own"].contains(&key.0.as_str());
             if has_puts
                 && let (EventKind::Expire, Some(old)) = (kind, self.entry_at(&key, u64::MAX))
             {
@@ -154,13 +156,17 @@ impl Ledger {
             if has_puts
                 && let Some(put) =
                     entry.as_ref().and_then(|it| self.puts.get_mut(&format!("{:?}", it.value)))
-                && (put.applied_ms.replace(now_ms).is_some() || put.has_failed)
             {
-                let earlier =
-                    if put.has_failed { "has failed for certain" } else { "was executed" };
-                let details =
-                    format!("request {} {earlier}, and takes effect at index {index}", put.request);
-                return Err(EXECUTED_ONCE.broken(details));
+                put.is_dated &= self.exact_from.is_some();
+                if put.applied_ms.replace(now_ms).is_some() || put.has_failed {
+                    let earlier =
+                        if put.has_failed { "has failed for certain" } else { "was executed" };
+                    let details = format!(
+                        "request {} {earlier}, and takes effect at index {index}",
+                        put.request
+                    );
+                    return Err(EXECUTED_ONCE.broken(details));
+                }
             }
             self.keys.entry(key).or_default().insert(change.revision, entry);
         }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use madsim::task::NodeId as ProcessId;
+use plimsoll::kv::Write;
 use plimsoll::node::NodeObserver;
 use plimsoll::raft::{Envelope, StateChange};
 use plimsoll::value::Shape;
@@ -244,6 +245,10 @@ impl NodeObserver for Observer {
         if let Some(change) = applied.outcome.change.as_ref().filter(|_| is_new) {
             let text = format_args!("applies index {index} as revision {}", change.revision);
             state.event_log.add(Some(self.computer), EventKind::Applied(index), text);
+            let is_dated = |it: &Write| matches!(it, Write::Put { ttl: Some(ttl), .. } if ttl.deadline().is_some());
+            if !self.shared.is_cluster() || applied.command.action.writes().iter().any(is_dated) {
+                state.ledger.exact_from.get_or_insert(change.revision);
+            }
             let result = state.ledger.add(index, change, self.shared.computers.true_ms());
             state.check(result);
         }
