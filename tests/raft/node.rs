@@ -101,6 +101,28 @@ fn read_on_any_node_sees_completed_writes_of_other_nodes() {
 }
 
 #[test]
+fn exact_deadline_stays_if_all_nodes_sleep_while_it_is_forwarded() {
+    let mut cluster = elected(2);
+    let (at, follower) = if leader(&cluster) == A { (A, B) } else { (B, A) };
+    // The response to this entry carries the follower's clock.
+    cluster.request(at, Request::Write(Command::new(put("other", "v"))), 90_000);
+    for envelope in cluster.links.remove(&(at, follower)).unwrap() {
+        cluster.with(follower, |node, now| node.handle_message(envelope, now));
+    }
+    let now = cluster.now(follower).wall;
+    let deadline = now.after(90_000);
+    let put = put_with("k", "v", &Shape::Implied, Some(Ttl::until(deadline, now)));
+    cluster.request(follower, Request::Write(Command::new(put)), 90_000);
+    cluster.now_ms += 60_000;
+    cluster.deliver();
+    cluster.tick(40, None);
+
+    let machine = cluster.node(follower).machine();
+    let record = machine.get(KeyRef { keyspace: "app", key: b"k" }, now).unwrap();
+    assert_eq!((record.deadline, machine.lag_ms()), (Some(deadline), 0));
+}
+
+#[test]
 fn update_from_a_fast_clock_waits_until_the_leader_has_met_all_members() {
     let mut cluster = elected(3);
     let at = leader(&cluster);

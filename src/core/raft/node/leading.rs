@@ -143,9 +143,11 @@ impl Node {
         command: &EncodedCommand,
         now: Now,
     ) -> Result<EncodedCommand, ForwardRejection> {
+        self.notice_sleep(now);
         self.record_lag(now)?;
-        let Leadership { clock, lag_index, .. } =
+        let Leadership { clock, lag_index, resumed_at, .. } =
             self.leadership.ok_or(ForwardRejection::NotLeader(self.leader_id()))?;
+        let has_just_resumed = clock.timestamp(now) < resumed_at.after(self.options.election_ms());
         let (mut command, clocks) = (command.decode(), self.wall_clocks(now));
         for write in command.action.writes_mut() {
             let Write::Put { ttl: Some(ttl), .. } = *write else { continue };
@@ -158,9 +160,14 @@ impl Node {
                 kept => clock.logged_deadline(deadline, kept, &clocks, now),
             };
             let logged = logged.ok_or(ForwardRejection::Busy)?;
-            // The leader must not correct the milliseconds: sessions recognize a retry by them.
-            let is_update = ttl.is_kept() || kept.is_some();
-            if is_update && clock.ends_early(ttl.as_ms(), logged, now) && self.expects_deadlines() {
+            let has_to_wait = if ttl.is_kept() || kept.is_some() {
+                // The leader must not correct the milliseconds: sessions recognize a retry by them.
+                clock.ends_early(ttl.as_ms(), logged, now) && self.expects_deadlines()
+            } else {
+                // A message from before a sleep looks like a slow clock.
+                logged != deadline && has_just_resumed
+            };
+            if has_to_wait {
                 return Err(ForwardRejection::Busy);
             }
             write.set_deadline(logged);
