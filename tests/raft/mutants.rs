@@ -1,11 +1,18 @@
-//! Checks that a golden script finds every deliberate bug in the Raft node, and that all scripts
-//! pass without a bug.
+//! Checks that a golden script or a test finds every deliberate bug in the Raft node, and that all
+//! of them pass without a bug.
 
 use crate::helpers::script;
 use crate::helpers::script::Script;
+use crate::node;
 use plimsoll::mutant;
 
-/// The scripts whose output is not the golden one with a mutant active: a panic is another output.
+/// Scripts can't express exact deadlines.
+const TESTS: [(&str, fn()); 2] = [
+    ("sleep", node::exact_deadline_stays_if_all_nodes_sleep_while_it_is_forwarded),
+    ("fast clock", node::update_from_a_fast_clock_waits_until_the_leader_has_met_all_members),
+];
+
+/// Returns the scripts and tests that fail with a mutant active.
 fn catchers(mutant: Option<&str>) -> Vec<String> {
     mutant::set(mutant);
     let mut catchers = Vec::new();
@@ -17,6 +24,8 @@ fn catchers(mutant: Option<&str>) -> Vec<String> {
             catchers.push(path.file_name().unwrap().to_string_lossy().into_owned());
         }
     }
+    let failing = TESTS.iter().filter(|(_, test)| std::panic::catch_unwind(test).is_err());
+    catchers.extend(failing.map(|(name, _)| (*name).to_owned()));
     mutant::set(None);
     catchers
 }

@@ -101,7 +101,7 @@ fn read_on_any_node_sees_completed_writes_of_other_nodes() {
 }
 
 #[test]
-fn exact_deadline_stays_if_all_nodes_sleep_while_it_is_forwarded() {
+pub(crate) fn exact_deadline_stays_if_all_nodes_sleep_while_it_is_forwarded() {
     let mut cluster = elected(2);
     let (at, follower) = if leader(&cluster) == A { (A, B) } else { (B, A) };
     // The response to this entry carries the follower's clock.
@@ -123,7 +123,7 @@ fn exact_deadline_stays_if_all_nodes_sleep_while_it_is_forwarded() {
 }
 
 #[test]
-fn update_from_a_fast_clock_waits_until_the_leader_has_met_all_members() {
+pub(crate) fn update_from_a_fast_clock_waits_until_the_leader_has_met_all_members() {
     let mut cluster = elected(3);
     let at = leader(&cluster);
     let last = if at == C { B } else { C };

@@ -96,6 +96,11 @@ pub(super) const INVISIBLE_BUGS: &[InvisibleBug] = &[
         test: CRDT_TEST,
     },
     InvisibleBug {
+        name: "sleep postpones an exact deadline",
+        why_invisible: "it needs a sleep of all nodes while a follower forwards that write",
+        test: RAFT_TEST,
+    },
+    InvisibleBug {
         name: "snapshot is not compared with its digest",
         why_invisible: "the checksums of the storage reject damaged snapshots first",
         test: MACHINE_TEST,
@@ -114,6 +119,11 @@ pub(super) const INVISIBLE_BUGS: &[InvisibleBug] = &[
         name: "unresponsive member is asked again",
         why_invisible: "another member delivers the missing writes a little later",
         test: GOSSIP_TEST,
+    },
+    InvisibleBug {
+        name: "update does not wait for the format",
+        why_invisible: "it needs a fast clock and an absent member before the first exact deadline",
+        test: RAFT_TEST,
     },
     InvisibleBug {
         name: "write and expiry get separate revisions",

@@ -128,10 +128,12 @@ impl Ledger {
         entries.take_while(|it| it.as_ref().map(|it| &it.value) == current).count()
     }
 
+    /// Adds a revision. Its leader has known all members since `met_all_ms`.
     pub fn add(
         &mut self,
         index: u64,
         change: &RevisionChange,
+        met_all_ms: Option<u64>,
         now_ms: u64,
     ) -> Result<(), Violation> {
         let events = Vec::from_iter(
@@ -157,6 +159,9 @@ impl Ledger {
                 && let Some(put) =
                     entry.as_ref().and_then(|it| self.puts.get_mut(&format!("{:?}", it.value)))
             {
+                if put.is_dated && met_all_ms.is_some_and(|it| it < put.called_ms) {
+                    self.exact_from.get_or_insert(change.revision);
+                }
                 put.is_dated &= self.exact_from.is_some();
                 if put.applied_ms.replace(now_ms).is_some() || put.has_failed {
                     let earlier =

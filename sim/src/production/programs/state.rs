@@ -1,13 +1,13 @@
 //! What the programs, the nodes and the faults of a run share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use madsim::task::NodeId as ProcessId;
 use plimsoll::kv::Write;
 use plimsoll::node::NodeObserver;
-use plimsoll::raft::{Envelope, StateChange};
+use plimsoll::raft::{Body, Envelope, RaftId, StateChange};
 use plimsoll::value::Shape;
 use plimsoll::{Lock, Value};
 use tokio::sync::oneshot;
@@ -83,6 +83,10 @@ pub(super) struct State {
     pub clients: Clients,
     pub ledger: Ledger,
     applied: AppliedCommands,
+    /// The members that have answered the leader of each term.
+    followers: BTreeMap<u64, BTreeSet<RaftId>>,
+    /// True time at which all members had answered, by term.
+    met_all_ms: BTreeMap<u64, u64>,
     /// The guard of each lock, and the value of its entry.
     pub holders: BTreeMap<HolderId, (Weak<Lock>, Option<Value>)>,
     pub locks: LockChecker,
@@ -120,6 +124,8 @@ impl Shared {
             clients: Clients::without_log_positions(&plan),
             ledger: Ledger::default(),
             applied: AppliedCommands::default(),
+            followers: BTreeMap::new(),
+            met_all_ms: BTreeMap::new(),
             holders: BTreeMap::new(),
             locks: LockChecker::default(),
             own_writes: BTreeMap::new(),
@@ -249,13 +255,25 @@ impl NodeObserver for Observer {
             if !self.shared.is_cluster() || applied.command.action.writes().iter().any(is_dated) {
                 state.ledger.exact_from.get_or_insert(change.revision);
             }
-            let result = state.ledger.add(index, change, self.shared.computers.true_ms());
+            let met_all_ms = state.met_all_ms.get(&applied.term).copied();
+            let result =
+                state.ledger.add(index, change, met_all_ms, self.shared.computers.true_ms());
             state.check(result);
         }
     }
 
     fn received(&self, envelope: &Envelope) {
-        self.shared.lock().event_log.observe_message(self.computer, envelope);
+        let mut state = self.shared.lock();
+        state.event_log.observe_message(self.computer, envelope);
+        if let (Body::Raft(message), "heartbeat-response") = (&envelope.body, envelope.body.kind())
+        {
+            let followers = state.followers.entry(message.term).or_default();
+            if followers.insert(envelope.from)
+                && followers.len() + 1 == self.shared.plan.nodes as usize
+            {
+                state.met_all_ms.insert(message.term, self.shared.computers.true_ms());
+            }
+        }
     }
 
     fn disk_wait(&self) -> Duration {
