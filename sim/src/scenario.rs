@@ -60,7 +60,8 @@ impl Scenario {
             build("clocks", "clocks jump and drift", CLOCKS, overrides::frequent_ttls),
             build("disks", "disks fail, fill up or corrupt data", DISKS, overrides::small_segments),
             build("membership", "nodes join and leave", MEMBERSHIP, overrides::membership_changes),
-            build("laggards", "followers need snapshots", LAGGARDS, overrides::frequent_snapshots),
+            build("laggards", "followers need snapshots", LAGGARDS, overrides::frequent_snapshots)
+                .aimed_at(Aim::SlowSaves),
             build(
                 "sleep",
                 "computers sleep, and clocks are set right",

@@ -269,6 +269,8 @@ pub(crate) enum Aim {
     BareMajorities,
     /// Deposed leaders receive old messages again.
     Echoes,
+    /// A node's own snapshot takes so long that one from the leader overtakes it.
+    SlowSaves,
 }
 
 impl Rates {

@@ -19,10 +19,13 @@ pub(crate) enum Special {
     BareMajority = 3,
     /// `node` is paused and cut off for a while. When it continues, its last messages arrive once more.
     Echo = 4,
+    /// For a while, `node` finishes no snapshot of its own, as with a large state. Its log is as fast as before.
+    SlowSave = 5,
 }
 
 impl Special {
-    pub const ALL: [Self; 4] = [Self::Sleep, Self::SetClockRight, Self::BareMajority, Self::Echo];
+    pub const ALL: [Self; 5] =
+        [Self::Sleep, Self::SetClockRight, Self::BareMajority, Self::Echo, Self::SlowSave];
 
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -30,6 +33,7 @@ impl Special {
             Self::SetClockRight => "set-clock-right",
             Self::BareMajority => "bare-majority",
             Self::Echo => "echo",
+            Self::SlowSave => "slow-save",
         }
     }
 
@@ -37,6 +41,7 @@ impl Special {
         let kind = match self {
             Self::Sleep | Self::BareMajority | Self::Echo => FaultKind::Pause,
             Self::SetClockRight => FaultKind::ClockStep,
+            Self::SlowSave => FaultKind::SlowDisk,
         };
         Fault::new(kind).on(self as u64)
     }
@@ -67,6 +72,9 @@ impl Special {
                 return Some(Self::BareMajority.fault().at(leader));
             }
             (Aim::BareMajorities, _) if rng.chance(10_000) => Self::BareMajority.fault(),
+            (Aim::SlowSaves, _) if rng.chance(10_000) => {
+                Self::SlowSave.fault().lasting(rng.between(2_000, 12_000))
+            }
             _ => return None,
         };
         Some(fault.at(rng.below(node_count) as u8))

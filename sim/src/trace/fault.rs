@@ -91,6 +91,7 @@ fn describe_special(special: Special, fault: Fault, f: &mut fmt::Formatter<'_>) 
         (Special::Echo, _) => {
             write!(f, "{node} is away for {duration:?}, and then gets its last messages again")
         }
+        (Special::SlowSave, _) => write!(f, "{node} finishes no snapshot for {duration:?}"),
         (Special::BareMajority, _) => {
             write!(f, "only a bare majority, without {node}, is repaired")
         }

@@ -71,6 +71,7 @@ impl World {
             Some(Special::SetClockRight) => return Ok(self.raft_part().set_clock_right(index)),
             Some(Special::BareMajority) => return Ok(self.leave_bare_majority(index)),
             Some(Special::Echo) => return Ok(self.begin_echo(fault)),
+            Some(Special::SlowSave) => return Ok(self.delay_saves(fault)),
             None => {}
         }
 
@@ -119,6 +120,13 @@ impl World {
         for index in self.hosts.indexes() {
             self.pause(index, fault.duration_us(), fault.amount);
         }
+        Injection::Done
+    }
+
+    fn delay_saves(&mut self, fault: Fault) -> Injection {
+        let repair_us = self.run.faults_end_us();
+        self.hosts[fault.node].disk_faults.saves_resume_us =
+            repair_us.min(self.run.now_us + fault.duration_us());
         Injection::Done
     }
 

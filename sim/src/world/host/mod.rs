@@ -66,6 +66,8 @@ pub(super) struct DiskFaults {
     pub is_full: bool,
     /// Extra duration of each operation on a slow disk, in microseconds.
     pub delay_us: u64,
+    /// No new snapshot of the Raft node is saved before this time.
+    pub saves_resume_us: u64,
 }
 
 impl DiskFaults {

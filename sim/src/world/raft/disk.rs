@@ -147,7 +147,8 @@ impl RaftPart<'_> {
         host.raft.disk_queue.snapshot_job = Some(job);
         let operation = self.run.next_disk_operation(host_index);
         let normal_duration_us = SNAPSHOT_DURATION_FACTOR * self.run.disk_duration_us(operation);
-        let duration_us = normal_duration_us + host.disk_faults.delay_us;
+        let wait_us = host.disk_faults.saves_resume_us.saturating_sub(self.run.now_us);
+        let duration_us = wait_us + normal_duration_us + host.disk_faults.delay_us;
         self.run.schedule_for_process(host_index, duration_us, RaftProcessEvent::SaveSnapshot);
     }
 
