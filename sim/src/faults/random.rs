@@ -129,6 +129,19 @@ pub(crate) fn draw_slot_fault(
     })
 }
 
+/// Decides at random whether a node falls behind while it saves a snapshot.
+pub(crate) fn draw_fault_during_save(node: u8, node_count: u64, rng: &mut Rng) -> Option<Fault> {
+    let (own, others) = (1 << node, ((1 << node_count) - 1) & !(1 << node));
+    let fault = if rng.chance(60_000) {
+        Fault::new(FaultKind::OneWay).with_links(links_between(others, own))
+    } else if rng.chance(20_000) {
+        Fault::new(FaultKind::SlowDisk).with_delay_us(rng.between(500_000, 2_000_000))
+    } else {
+        return None;
+    };
+    Some(fault.at(node).lasting(rng.between(2_000, 4_000)))
+}
+
 /// Chooses random links, a random delay and a random duration for a fault that delays messages.
 fn draw_delay_parameters(fault: Fault, node_count: u64, rng: &mut Rng) -> Fault {
     // The fault affects both directions between the faulty node and one of its peers.

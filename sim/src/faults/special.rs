@@ -72,8 +72,8 @@ impl Special {
                 return Some(Self::BareMajority.fault().at(leader));
             }
             (Aim::BareMajorities, _) if rng.chance(10_000) => Self::BareMajority.fault(),
-            (Aim::SlowSaves, _) if rng.chance(10_000) => {
-                Self::SlowSave.fault().lasting(rng.between(2_000, 12_000))
+            (Aim::SlowSaves, _) if rng.chance(6_000) => {
+                Self::SlowSave.fault().lasting(rng.between(8_000, 12_000))
             }
             _ => return None,
         };

@@ -114,7 +114,7 @@ pub(super) const LAGGARDS: &[(FaultKind, RatePerMillion)] = &[
     (F::Reorder, 20_000),
     (F::LostDisk, 3_000),
     (F::SlowLink, 8_000),
-    (F::SlowDisk, 20_000),
+    (F::SlowDisk, 5_000),
 ];
 
 /// Faults of the scenario `outages`, some of which last up to 25 seconds.

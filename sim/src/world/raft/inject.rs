@@ -7,7 +7,7 @@ use plimsoll::storage::{SECTOR_BYTES, Storage};
 
 use super::RaftPart;
 use crate::choices::Subject;
-use crate::faults::random::draw_slot_fault;
+use crate::faults::random::{draw_fault_during_save, draw_slot_fault};
 use crate::faults::{Fault, FaultKind, Special};
 use crate::promises::{Violation, undetected_damage};
 use crate::world::disk_faults::{corrupt_log_sector, written_log_sectors};
@@ -20,6 +20,8 @@ use crate::world::run::{Injection, SLOT_US};
 const BOOTSTRAP_FAULT_FACTOR: u32 = 3;
 /// After the simulator misdirects a disk write, it crashes the node this many microseconds later.
 const CRASH_AFTER_MISDIRECTION_US: u64 = 1_500_000;
+/// Time in which a node can fall behind, and then install a snapshot from the leader.
+const OVERTAKING_US: u64 = 6_000_000;
 
 impl RaftPart<'_> {
     /// Decides at random whether a fault begins now. The leader is hit more often than other nodes.
@@ -29,8 +31,14 @@ impl RaftPart<'_> {
         let leader = self.hosts.leader();
         let is_new = |host: &u8| self.run.now_us < self.hosts[*host].raft.leader_since_us + SLOT_US;
         let is_leader_new = leader.as_ref().is_some_and(is_new);
+        let saver = self.hosts.indexes().find(|index| {
+            let host = &self.hosts[*index];
+            host.raft.disk_queue.snapshot_job.is_some()
+                && self.run.now_us + OVERTAKING_US < host.disk_faults.saves_resume_us
+        });
         self.run.draw_fault(slot, |rates, rng| {
             Special::draw(rates.aim, node_count, leader, is_leader_new, rng)
+                .or_else(|| draw_fault_during_save(saver?, node_count, rng))
                 .or_else(|| draw_slot_fault(rates, rate_factor, node_count, leader, rng))
         })
     }
