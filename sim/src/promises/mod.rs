@@ -90,7 +90,7 @@ pub(crate) use replicas::{
 
 pub(crate) use temporary_errors_end::{
     TEMPORARY_ERRORS_END, check_compacted, check_idle_node, check_idle_session,
-    check_no_unused_segment, check_one_snapshot,
+    check_no_snapshot_is_due, check_no_unused_segment, check_one_snapshot,
 };
 
 /// A promise that the system must always keep (an invariant), with its name and description.

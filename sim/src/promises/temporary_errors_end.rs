@@ -82,13 +82,41 @@ pub(crate) fn check_no_unused_segment(
     Ok(())
 }
 
+const fn entries_max(plan: &Plan, snapshot_bytes: u64) -> u64 {
+    // An entry counts at least 80 bytes towards the next snapshot.
+    2 * plan.snapshot_threshold + snapshot_bytes / 80 + 100
+}
+
+/// Checks a node that has applied these commands since its start or last snapshot, and begins no new one.
+///
+/// At the end of a run, a restart would have hidden that.
+pub(crate) fn check_no_snapshot_is_due(
+    host: u8,
+    commands: u64,
+    disk: &MemDisk,
+    plan: &Plan,
+) -> Result<(), Violation> {
+    let snapshot_bytes = || {
+        let names = disk.names().unwrap_or_default();
+        let snapshots = names.iter().filter(|name| name.starts_with("snapshot-"));
+        snapshots.filter_map(|name| disk.read(name).ok()).map(|it| it.len() as u64).max()
+    };
+    if commands > entries_max(plan, 0)
+        && commands > entries_max(plan, snapshot_bytes().unwrap_or(0))
+    {
+        let details = format!("{} applies {commands} commands without a snapshot", NodeName(host));
+        return Err(TEMPORARY_ERRORS_END.broken(details));
+    }
+    Ok(())
+}
+
 /// Checks that snapshots keep the log on a disk short.
 pub(crate) fn check_compacted(host: u8, disk: MemDisk, plan: &Plan) -> Result<(), Violation> {
     let bytes = disk.bytes();
     let Ok((_, log)) = Storage::open(disk, plan.storage_options()) else { return Ok(()) };
     let snapshot_bytes = log.snapshot.map_or(0, |(_, bytes)| bytes.len() as u64);
-    // An entry counts at least 80 bytes towards the next snapshot, and takes a sector or two.
-    let entries_max = 2 * plan.snapshot_threshold + snapshot_bytes / 80 + 100;
+    let entries_max = entries_max(plan, snapshot_bytes);
+    // An entry takes a sector or two.
     let bytes_max = 4 * (snapshot_bytes + plan.segment_bytes) + entries_max * 1_024;
     let (node, entries) = (NodeName(host), log.entries.len() as u64);
     if entries > entries_max || bytes > bytes_max {

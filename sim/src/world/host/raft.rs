@@ -136,6 +136,8 @@ pub(crate) struct DiskQueue {
     pub unsynced_batch: Option<UnsyncedBatch>,
     /// Snapshot that the node is about to save.
     pub snapshot_job: Option<SnapshotJob>,
+    /// Commands that this process has applied since it last began or installed a snapshot.
+    pub commands_since_snapshot: u64,
     /// Sequence number and log entries of each unsynced write, oldest first.
     ///
     /// The simulator checks the entries after the sync.
@@ -147,6 +149,16 @@ pub(crate) struct DiskQueue {
 }
 
 impl DiskQueue {
+    /// Returns true while a snapshot is being saved: the node's own, or one from the leader.
+    pub fn has_snapshot(&self) -> bool {
+        self.snapshot_job.is_some()
+            || self.unsynced_batch.as_ref().is_some_and(|it| it.write.snapshot.is_some())
+            || self
+                .waiting
+                .iter()
+                .any(|work| matches!(work, DiskWork::Write(it) if it.snapshot.is_some()))
+    }
+
     /// Adds a write to the queue, with fingerprints (hashes) of its log entries for later checks.
     pub fn push(&mut self, write: DiskWrite, fingerprints: Vec<EntryFingerprint>, now_us: u64) {
         self.entries_to_check.push_back((write.number, fingerprints));

@@ -6,7 +6,9 @@ use crate::choices::Subject;
 use crate::coverage::Situation;
 use crate::faults::random::draw_crash_during_membership_change;
 use crate::names::NodeName;
-use crate::promises::{SAME_STATE_ON_ALL_NODES, Violation, check_node_lives};
+use crate::promises::{
+    SAME_STATE_ON_ALL_NODES, Violation, check_no_snapshot_is_due, check_node_lives,
+};
 use crate::report::command::{command_at, last_change};
 use crate::trace::EventKind;
 use crate::world::events::{HostIndex, ProcessEvent};
@@ -31,6 +33,12 @@ impl RaftPart<'_> {
             .map_err(|violation| self.explain_state_mismatch(violation, applied_now))?;
 
         if applied_now != applied_before {
+            let raft = &mut self.hosts[index].raft;
+            if let Some(storage) = raft.storage.as_mut().filter(|_| !raft.disk_queue.has_snapshot())
+            {
+                let commands = raft.disk_queue.commands_since_snapshot;
+                check_no_snapshot_is_due(index, commands, storage.disk_mut(), &self.run.plan)?;
+            }
             self.handle_membership_changes(index, applied_before)?;
         }
         if is_new_leader {

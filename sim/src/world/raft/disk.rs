@@ -145,6 +145,7 @@ impl RaftPart<'_> {
     pub(super) fn schedule_snapshot(&mut self, host_index: HostIndex, job: SnapshotJob) {
         let host = &mut self.hosts[host_index];
         host.raft.disk_queue.snapshot_job = Some(job);
+        host.raft.disk_queue.commands_since_snapshot = 0;
         let operation = self.run.next_disk_operation(host_index);
         let normal_duration_us = SNAPSHOT_DURATION_FACTOR * self.run.disk_duration_us(operation);
         let wait_us = host.disk_faults.saves_resume_us.saturating_sub(self.run.now_us);

@@ -41,7 +41,12 @@ impl RaftPart<'_> {
 
         // Handle state machine changes first, because the responses depend on them.
         while let Some(change) = self.poll_node(index, Node::poll_state_change) {
-            self.hosts[index].raft.observer.record_state_change(&change);
+            let raft = &mut self.hosts[index].raft;
+            raft.observer.record_state_change(&change);
+            raft.disk_queue.commands_since_snapshot = match change {
+                StateChange::Applied(_) => raft.disk_queue.commands_since_snapshot + 1,
+                StateChange::Installed { .. } => 0,
+            };
             self.handle_state_change(index, &change)?;
         }
         while let Some(response) = self.poll_node(index, Node::poll_response) {
