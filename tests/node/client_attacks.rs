@@ -15,7 +15,7 @@ use plimsoll::limits::{
 };
 use plimsoll::transport::{Connection, Greeting, Role, connect};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
 fn greeting() -> Greeting {
     let (name, address) = ("attacker".to_owned(), String::new());
@@ -27,8 +27,21 @@ pub async fn connection(cluster: &Cluster) -> Connection {
 }
 
 /// A request for the record of `app`/`k`, with 20 s of time.
-pub fn record_request(id: u8) -> Vec<u8> {
+fn record_request(id: u8) -> Vec<u8> {
     [&[1, id, 0xa0, 0x9c, 0x01, 1, 5][..], b"app\0k"].concat()
+}
+
+/// Returns the response to a request for the record, and skips signs of life before it.
+pub async fn read_record(connection: &mut Connection, id: u8) -> Bytes {
+    connection.sender.push(&record_request(id)).unwrap();
+    connection.sender.flush().await.unwrap();
+    let end = tokio::time::Instant::now() + PATIENCE;
+    loop {
+        let frame = timeout_at(end, connection.receiver.receive()).await.unwrap().unwrap().unwrap();
+        if frame.starts_with(&[1, id]) {
+            return frame;
+        }
+    }
 }
 
 /// A request to watch `app` from now on.
@@ -52,9 +65,7 @@ async fn invalid_request_ends_only_its_connection() {
     Session::open(&client).await.write(put("k", "v")).await;
     // Control case: the node accepts a valid request sent this way.
     let mut good = connection(&cluster).await;
-    good.sender.push(&record_request(1)).unwrap();
-    good.sender.flush().await.unwrap();
-    let answer = timeout(PATIENCE, good.receiver.receive()).await.unwrap().unwrap().unwrap();
+    let answer = read_record(&mut good, 1).await;
     assert_eq!(answer[..4], [1, 1, 1, 1], "an answer: a record that is there");
 
     let record = record_request(1);
@@ -77,9 +88,7 @@ async fn invalid_request_ends_only_its_connection() {
         assert!(ended.is_ok(), "let go at once: {frames:x?}");
     }
     assert!(client.has(key("k"), PATIENCE).await.unwrap());
-    good.sender.push(&record_request(2)).unwrap();
-    good.sender.flush().await.unwrap();
-    let answer = timeout(PATIENCE, good.receiver.receive()).await.unwrap().unwrap().unwrap();
+    let answer = read_record(&mut good, 2).await;
     assert_eq!(answer[..4], [1, 2, 1, 1], "its connection is still served");
 }
 
@@ -186,7 +195,8 @@ async fn watch_over_the_limit_is_rejected_until_another_one_ends() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backup_over_the_limit_is_rejected() {
-    let cluster = Cluster::founded().await;
+    // On a busy machine, such large writes would outlast the election timeout of the tests.
+    let cluster = Cluster::of(1).await;
     let client = cluster.client();
     let session = Session::open(&client).await;
     let value = "v".repeat(1_000_000);

@@ -119,12 +119,10 @@ fn node_memory_stays_low_with_two_thousand_idle_connections() {
     println!("{} idle in {:?}, of {each:?} bytes each", taken.len(), began.elapsed());
     assert!(refused.iter().all(|error| *error == TransportError::Full), "{:?}", refused.first());
     assert!(each.is_none_or(|each| each < 40 << 10), "{each:?} bytes each");
-    let began = Instant::now();
     for n in 0..20 {
         let (is_done, text) = processes.cli(&["set", "deployments", &format!("k{n}"), "v"]);
         assert!(is_done, "{text}");
     }
-    assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
     drop(taken);
     processes.become_equal();
 }

@@ -8,7 +8,7 @@ use plimsoll::{Config, Plimsoll};
 use tokio::time;
 
 use crate::client::{false_node, options_of};
-use crate::client_attacks::{connection, record_request};
+use crate::client_attacks::{connection, read_record};
 use crate::helpers::client::{Cluster, key};
 use crate::support::nodes::PATIENCE;
 
@@ -29,9 +29,7 @@ async fn node_keeps_a_client_that_is_never_silent_for_long() {
     let cluster = Cluster::founded().await;
     let mut client = connection(&cluster).await;
     for id in 1..=5 {
-        client.sender.push(&record_request(id)).unwrap();
-        client.sender.flush().await.unwrap();
-        while !client.receiver.receive().await.unwrap().unwrap().starts_with(&[1, id]) {}
+        read_record(&mut client, id).await;
         time::pause();
         time::advance(Duration::from_secs(7)).await;
         time::resume();

@@ -16,7 +16,7 @@ use plimsoll::value::{Encoded, Value};
 use crate::support::nodes::{Nodes, PATIENCE, free_address};
 use crate::support::wait::eventually;
 
-/// Three nodes and their addresses for clients.
+/// Nodes and their addresses for clients.
 pub struct Cluster {
     pub nodes: Nodes,
     pub clients: Vec<String>,
@@ -25,10 +25,14 @@ pub struct Cluster {
 impl Cluster {
     /// Starts three nodes and waits until all are members and one leads.
     pub async fn founded() -> Self {
-        let nodes = Nodes::places(3, 3);
-        let clients = (0..3).map(|_| free_address()).collect();
+        Self::of(3).await
+    }
+
+    pub async fn of(size: usize) -> Self {
+        let nodes = Nodes::places(size, size);
+        let clients = (0..size).map(|_| free_address()).collect();
         let mut cluster = Self { nodes, clients };
-        for place in 0..3 {
+        for place in 0..size {
             cluster.start(place).await;
         }
         cluster.nodes.wait_for_bootstrap().await;

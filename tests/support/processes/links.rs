@@ -192,7 +192,10 @@ impl Links {
         let asked = Instant::now();
         let mut sources = self.0.sources.lock().await;
         if sources.as_ref().is_none_or(|(looked, _)| *looked < asked) {
-            *sources = Some((Instant::now(), self.look().unwrap_or_default()));
+            // The relays must go on accepting, or no connections share the next lookup.
+            let (links, began) = (self.clone(), Instant::now());
+            let found = tokio::task::spawn_blocking(move || links.look()).await.ok()?;
+            *sources = Some((began, found.unwrap_or_default()));
         }
         sources.as_ref()?.1.get(&peer).copied()
     }
