@@ -22,6 +22,7 @@ use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
 use super::grpc_client::{Channel, GrpcStore, connect, origin};
 use crate::support::processes::{Draw, NODES, PATIENCE, Processes};
+use crate::support::wait::eventually;
 
 const CLIENTS: u8 = 6;
 const LOST_ON_PURPOSE: &str = "the test has dropped the answer";
@@ -195,19 +196,22 @@ fn history_of_grpc_clients_stays_linearizable_while_nodes_die_and_links_are_cut(
     }
     processes.serves();
     pause(1);
+    let successes = || {
+        let calls = &shared.recorder.lock().unwrap().history.calls;
+        calls.iter().filter(|call| matches!(call.outcome, CallResult::Ok(_))).count()
+    };
+    runtime.block_on(eventually("100 calls succeed", async || (successes() > 100).then_some(())));
     shared.is_over.store(true, Relaxed);
     for client in clients {
         runtime.block_on(async { timeout(PATIENCE, client).await }).unwrap().unwrap();
     }
 
     let history = std::mem::take(&mut shared.recorder.lock().unwrap().history);
-    let done =
-        history.calls.iter().filter(|call| matches!(call.outcome, CallResult::Ok(_))).count();
     let repetitions = shared.repetitions.load(Relaxed);
-    println!("{} calls, {done} succeeded, {repetitions} repetitions", history.calls.len());
+    println!("{} calls, {repetitions} repetitions", history.calls.len());
     let result = search::check(&history);
     assert!(matches!(result, SearchResult::Linearizable), "{result:?}");
-    assert!(done > 100 && repetitions > 0, "{done}, {repetitions}\n{}", processes.logs());
+    assert!(repetitions > 0, "{}", processes.logs());
 }
 
 /// Checks that the health service of an isolated node reports its state.

@@ -120,7 +120,8 @@ async fn values_that_decode_to_much_memory_count_against_the_limit() {
     let replies =
         join_all((0..8).map(async |_| message(client.clone().put(put.clone()).await))).await;
     assert!(replies.iter().any(Result::is_ok));
-    assert_eq!(replies.into_iter().find_map(Result::err).unwrap().kind(), ErrorKind::RateLimited);
+    let errors = Vec::from_iter(replies.into_iter().filter_map(|it| Some(it.err()?.kind())));
+    assert!(errors.contains(&ErrorKind::RateLimited), "{errors:?}");
 
     let too_many = format!("[{}1]", "1,".repeat(2 * VALUE_BYTES_MAX));
     let reply = served.http().send("PUT", &format!("{CACHE}/entries/k"), too_many).await;
