@@ -119,9 +119,11 @@ async fn values_that_decode_to_much_memory_count_against_the_limit() {
     let client = served.grpc().await;
     let replies =
         join_all((0..8).map(async |_| message(client.clone().put(put.clone()).await))).await;
-    assert!(replies.iter().any(Result::is_ok));
     let errors = Vec::from_iter(replies.into_iter().filter_map(|it| Some(it.err()?.kind())));
-    assert!(errors.contains(&ErrorKind::RateLimited), "{errors:?}");
+    // On a busy machine, the accepted ones time out while this thread decodes the others.
+    let refused = errors.iter().filter(|it| **it == ErrorKind::RateLimited).count();
+    assert!((1..8).contains(&refused), "{errors:?}");
+    message(client.clone().put(put).await).expect("the memory is free again");
 
     let too_many = format!("[{}1]", "1,".repeat(2 * VALUE_BYTES_MAX));
     let reply = served.http().send("PUT", &format!("{CACHE}/entries/k"), too_many).await;
