@@ -2,8 +2,8 @@
 //!
 //! During faults, "too many requests" and "disk full" are correct answers, so a leak looks like
 //! load. Checked when the cluster is idle at the end of a run. `cargo madsim` also uses the
-//! capacity of its connections, and counts its memory (`production/run/load.rs`). A replica must
-//! never wait for a disk that is idle (`world/replicas/drive.rs`).
+//! capacity of its connections, and counts its memory (`production/run/load.rs`). During a run, a
+//! replica must keep taking snapshots, and never wait for a disk that is idle (`world/replicas`).
 
 use plimsoll::limits::{HISTORY_REVISIONS_MAX, SESSION_REPLIES_MAX, simulated};
 use plimsoll::raft::{ClientSession, Node};

@@ -123,6 +123,8 @@ async fn values_that_decode_to_much_memory_count_against_the_limit() {
     // On a busy machine, the accepted ones time out while this thread decodes the others.
     let refused = errors.iter().filter(|it| **it == ErrorKind::RateLimited).count();
     assert!((1..8).contains(&refused), "{errors:?}");
+    let expected = [ErrorKind::RateLimited, ErrorKind::Timeout];
+    assert!(errors.iter().all(|it| expected.contains(it)), "{errors:?}");
     message(client.clone().put(put).await).expect("the memory is free again");
 
     let too_many = format!("[{}1]", "1,".repeat(2 * VALUE_BYTES_MAX));
