@@ -103,6 +103,8 @@ pub(super) struct State {
     pub expects_founder: bool,
     /// Last time at which a process has ended without closing its engine.
     pub last_crash: Duration,
+    /// True if a write has ended with an unknown outcome since the last change that a node has applied.
+    pub has_write_in_doubt: bool,
     /// Extra time of each operation of a disk, by computer.
     pub disk_delays: BTreeMap<u8, Duration>,
     pub has_evicted_session: bool,
@@ -135,6 +137,7 @@ impl Shared {
             founder: None,
             expects_founder: false,
             last_crash: Duration::ZERO,
+            has_write_in_doubt: false,
             disk_delays: BTreeMap::new(),
             has_evicted_session: false,
             last_number: 0,
@@ -249,6 +252,7 @@ impl NodeObserver for Observer {
         let result = state.applied.record_and_check(self.computer, applied);
         state.check(result);
         if let Some(change) = applied.outcome.change.as_ref().filter(|_| is_new) {
+            state.has_write_in_doubt = false;
             let text = format_args!("applies index {index} as revision {}", change.revision);
             state.event_log.add(Some(self.computer), EventKind::Applied(index), text);
             let is_dated = |it: &Write| matches!(it, Write::Put { ttl: Some(ttl), .. } if ttl.deadline().is_some());

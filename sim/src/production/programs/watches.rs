@@ -48,10 +48,11 @@ impl Program {
 
     fn begin_watch(&self, keyspace: &str, prefix: &str, watch: &Watch) -> usize {
         let (position, mut state) = (revision(watch.position()), self.shared.lock());
-        // Only after a crash or a fault do the files have changes that no node has applied.
+        // The files have changes that no node has applied only after a crash, a fault, or a stop during a write.
         if position > state.ledger.last_revision()
             && state.faults.is_empty()
             && state.last_crash.is_zero()
+            && !state.has_write_in_doubt
         {
             let details = format!("a watch begins after revision {position}, which does not exist");
             state.check(Err(WATCH_MISSES_NOTHING.broken(details)));
