@@ -26,7 +26,7 @@ entries = client.plimsoll_fuzz.entries
 
 def answer(request: Json) -> Json:
     if request["op"] == "hello":
-        return {"conditions": True, "timeout_ms": 3000, "server": f"MongoDB {client.server_info()['version']}"}
+        return {"conditions": True, "strings": True, "timeout_ms": 3000, "server": f"MongoDB {client.server_info()['version']}"}
     wanted = {"_id": request["key"]}
     if request["op"] == "get":
         return {"value": (entries.find_one(wanted) or {}).get("value")}

@@ -104,17 +104,24 @@ def scripted(target: str, script: str, servers: int, settings: str = "", *option
     return Store(target, start, options=("--servers", str(servers), *options))
 
 
-def redis(settings: str) -> Store:
+def redis(settings: str, *options: str) -> Store:
     start = f"redis-server --protected-mode no --dir {{dir}} --appendonly yes {settings}"
-    return Store("redis://", start, options=("--servers", "1"))
+    return Store("redis://", start, options=("--servers", "1", *options))
 
 
 POSTGRES = "postgres://test@{host}/postgres"
+MARIADB = ("--endpoint", "{host}:3306")
 NODES = ("--cluster", "{host}", "--secret-file", "secret")
 POWER = {
     "etcd": scripted("etcd://", "etcd", 1),
     "etcd, 3 servers": scripted("etcd://", "etcd", 3),
     "etcd, `--unsafe-no-fsync`": scripted("etcd://", "etcd", 1, "--unsafe-no-fsync"),
+    "LMDB": Store(driver("lmdb") + " {dir}", ""),
+    "LMDB, `MDB_NOSYNC`": Store(driver("lmdb") + " {dir} nosync", ""),
+    "MariaDB": scripted(driver("mariadb"), "mariadb", 1, "", *MARIADB),
+    "MariaDB, `innodb_flush_log_at_trx_commit=2`": scripted(
+        driver("mariadb"), "mariadb", 1, "--innodb-flush-log-at-trx-commit=2", *MARIADB
+    ),
     "NATS": scripted("nats://", "nats", 1),
     "NATS, 3 servers": scripted("nats://", "nats", 3),
     "NATS, `sync_interval: always`": scripted("nats://", "nats", 1, "sync_interval:always"),
@@ -125,6 +132,8 @@ POWER = {
     "PostgreSQL, `synchronous_commit=off`": scripted(POSTGRES, "postgres", 1, "--synchronous_commit=off"),
     "Redis, `appendonly yes`": redis(""),
     "Redis, `appendfsync always`": redis("--appendfsync always"),
+    "Redis, `appendfsync always`, with `--zeros`": redis("--appendfsync always", "--zeros"),
+    "SQLite, `synchronous=extra`": Store("sqlite:{dir}/test.db?synchronous=extra", ""),
     "SQLite": Store("sqlite:{dir}/test.db", ""),
     "SQLite, `synchronous=off`": Store("sqlite:{dir}/test.db?synchronous=off", ""),
     "SQLite, WAL": Store("sqlite:{dir}/test.db?journal_mode=wal", ""),
@@ -150,7 +159,7 @@ TABLES = {
 
 
 def run(command: list[str], folder: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(command, cwd=folder, env=ENVIRONMENT, capture_output=True, text=True, check=False)
+    return subprocess.run(command, cwd=folder, env=ENVIRONMENT | {"TMPDIR": folder}, capture_output=True, text=True, check=False)
 
 
 def fuzz(store: Store, promises: list[str]) -> dict[str, Any]:
@@ -158,7 +167,7 @@ def fuzz(store: Store, promises: list[str]) -> dict[str, Any]:
     command = ["plimsoll", "fuzz", "--json", store.target, *store.options, *(f"--promise={name}" for name in promises)]
     command += ["--start", store.start] if store.start else []
     with tempfile.TemporaryDirectory() as folder:
-        if store.target.startswith("exec:"):
+        if store.target.startswith("exec:") and not promises:
             command += ["--endpoint", ADDRESS]
         elif "--cluster" in store.options:
             Path(folder, "secret").touch(0o600)
@@ -189,6 +198,9 @@ def cell(verdicts: Counter[str]) -> str:
 def columns(reports: list[dict[str, Any]], promises: list[str]) -> dict[str, str]:
     verdicts = {name: Counter(report["promises"][name]["verdict"] for report in reports) for name in reports[0]["promises"]}
     if promises:
+        if promises == ["power-durability"]:
+            cuts = sum(report["promises"][promises[0]]["situations"] for report in reports)
+            return {promises[0]: cell(verdicts[promises[0]]), "failures in all": str(cuts)}
         seconds = max(report["seconds"] for report in reports)
         return {**{name: cell(verdicts[name]) for name in promises}, "longest run": f"{seconds:.0f} s"}
     violated = [f"**{name}**{share(counts, 'violated')}" for name, counts in verdicts.items() if counts["violated"]]

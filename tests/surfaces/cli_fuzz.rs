@@ -17,6 +17,8 @@ mod mutants;
 #[cfg(target_os = "linux")]
 mod outages;
 mod promises;
+#[cfg(target_os = "linux")]
+mod recovery;
 mod sql;
 mod targets;
 
@@ -27,8 +29,12 @@ const ALL_OPERATIONS: [&str; 7] =
 const SERVER_FAULTS: &str = "--faults=kill,drop-answer,pause,late-request,cut,delay";
 
 fn plimsoll(folder: &TempDir, arguments: &[&str]) -> Output {
-    // Each test trusts only its own certificate.
-    program::plimsoll(folder, arguments).env("SSL_CERT_FILE", "trusted.pem").output().unwrap()
+    // Each test trusts only its own certificate. A violation leaves its crashed folder in TMPDIR.
+    let mut command = program::plimsoll(folder, arguments);
+    if arguments.iter().any(|it| it.ends_with("durability")) {
+        command.env("TMPDIR", folder.path());
+    }
+    command.env("SSL_CERT_FILE", "trusted.pem").output().unwrap()
 }
 
 fn seed_option() -> String {

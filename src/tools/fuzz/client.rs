@@ -178,7 +178,12 @@ impl Client {
             // A memory store never blocks, so this call would end before the next one starts.
             tokio::task::yield_now().await;
         }
-        let answer = self.execute(&request).await;
+        let totals = Arc::clone(&self.totals);
+        let answer = tokio::select! {
+            biased;
+            answer = self.execute(&request) => answer,
+            () = totals.power_failures.notified() => Err(Error::unavailable("the power has failed")),
+        };
         let answered_us = self.totals.now_us();
         let mut transcript =
             self.connection.as_mut().map(|it| it.take_transcript()).unwrap_or_default();
@@ -188,7 +193,10 @@ impl Client {
         let result = match answer {
             Ok(returned) => CallResult::Ok(returned),
             Err(error) if is_answer(&error) => failed(error.kind()),
-            Err(error) if is_fatal(&error) => return Err(error),
+            Err(error) if is_fatal(&error) => {
+                self.connection = None;
+                return Err(error);
+            }
             Err(error) => {
                 transcript += &format!("error: {}\n", error.message());
                 self.give_up(&request, &error).await

@@ -121,6 +121,8 @@ pub struct Capabilities {
     pub reports_deletes: bool,
     /// True if a page of a list shows the keys of one moment.
     pub has_atomic_lists: bool,
+    /// True if the driver stores the long texts of [large values](super::values).
+    pub has_large_values: bool,
     /// Behavior of entries with a time to live (TTL), or None if the store has no TTL.
     pub expiry: Option<Expiry>,
     /// True if a version also identifies its store, which must reject the versions of other stores.
@@ -145,6 +147,7 @@ impl Capabilities {
         deletes: true,
         reports_deletes: true,
         has_atomic_lists: true,
+        has_large_values: true,
         expiry: None,
         rejects_foreign_versions: false,
         parallel_programs: 4,
@@ -203,6 +206,16 @@ pub fn is_answer(error: &Error) -> bool {
 /// Returns true if the error ends the test, because a retry would not help.
 pub fn is_fatal(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Invalid | ErrorKind::PermissionDenied)
+}
+
+/// Returns the error for a process that has the store's data, and has ended by itself.
+pub fn store_has_ended(message: String) -> Error {
+    Error::invalid(message).with_detail("ended", true)
+}
+
+/// Returns true if the store has ended or gives no answer. An answer that the driver can't understand is no breakdown.
+pub fn is_breakdown(error: &Error) -> bool {
+    !is_fatal(error) || error.detail("ended").is_some()
 }
 
 /// Waits until each endpoint answers a read. `has_started` says that a server has just started.

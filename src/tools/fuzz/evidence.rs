@@ -13,7 +13,7 @@ pub struct Evidence {
     tallies: BTreeMap<Promise, Tally>,
     /// The first failure of each violated promise, in the order in which they were found.
     pub failures: Vec<Failure>,
-    /// The error that has ended the run after a violation, or in an outage.
+    /// The error that has ended the run after a violation or a kill, or in an outage.
     pub error: Option<String>,
     /// End of the output of each server at the time of that error.
     pub server_logs: Vec<String>,
@@ -31,6 +31,8 @@ pub(super) struct Tally {
     pub missing: u64,
     /// Reason why attempts decide nothing.
     pub doubt: String,
+    /// The words that follow the number of situations if the promise holds.
+    pub coverage: String,
     pub obstacle: Option<Obstacle>,
 }
 
@@ -91,7 +93,7 @@ impl Evidence {
 
     pub fn finding(&self, promise: Promise) -> Finding {
         let untouched = Tally::default();
-        let Tally { situations, violations, missing, doubt, obstacle } =
+        let Tally { situations, violations, missing, doubt, coverage, obstacle } =
             self.tallies.get(&promise).unwrap_or(&untouched);
         let Standard { situations: name, needed, .. } = promise.standard();
         let needed = needed.max(situations + missing);
@@ -105,7 +107,9 @@ impl Evidence {
                 ("violated", "a program violates another promise".to_owned())
             }
             (None, Some(obstacle)) => (Finding::NOT_TESTED, obstacle.reason().to_owned()),
-            (None, None) if *situations >= needed => ("holds", format!("{situations} {name}")),
+            (None, None) if *situations >= needed => {
+                ("holds", format!("{situations} {name}{coverage}"))
+            }
             (None, None) => {
                 let doubt = Some(doubt).filter(|doubt| !doubt.is_empty()).or(self.error.as_ref());
                 let why = match doubt {

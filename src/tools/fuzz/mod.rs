@@ -37,6 +37,7 @@ mod shrink;
 #[cfg(test)]
 mod tests;
 mod totals;
+mod values;
 mod workloads;
 
 pub use driver::{CONNECT_TIMEOUT, Driver, START_TIMEOUT, wait_until_available};

@@ -9,6 +9,7 @@ use std::process::Command;
 #[derive(Clone, Copy)]
 pub enum Signal {
     Kill,
+    Terminate,
     Stop,
     Continue,
 }
@@ -32,6 +33,7 @@ pub fn signal_group(shell_id: u32, signal: Signal) -> bool {
     use rustix::process::{self, Pid, kill_process_group};
     let signal = match signal {
         Signal::Kill => process::Signal::KILL,
+        Signal::Terminate => process::Signal::TERM,
         Signal::Stop => process::Signal::STOP,
         Signal::Continue => process::Signal::CONT,
     };

@@ -107,7 +107,7 @@ impl Promise {
             Self::Lists => ("lists", 10, 100),
             Self::Transactions => ("races", 30, 500),
             Self::Programs => ("programs", 20, 20),
-            Self::PowerDurability => ("power failures during writes", 3, 5),
+            Self::PowerDurability => ("power failures during writes", 30, 100),
             // Their workload also needs a partition for each server.
             Self::PartitionWrites | Self::PartitionLocks | Self::PartitionReads => {
                 ("partitions", 2, 2)

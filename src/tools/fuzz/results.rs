@@ -1,7 +1,9 @@
 //! Results of programs and workloads.
 
+use std::path::PathBuf;
+
 use super::client::Exchange;
-use super::faults::Fault;
+use super::faults::{Fault, Injector};
 use super::linearize::history_of;
 use super::program::Program;
 use super::promise::Promise;
@@ -9,6 +11,7 @@ use super::totals::{Event, Totals};
 use crate::core::check::history::Call;
 use crate::core::check::reasons::with_guilty_writes;
 use crate::core::check::violation::Violation;
+use crate::core::types::error::Result;
 
 /// Result of one run of a program.
 #[derive(Debug)]
@@ -83,8 +86,34 @@ pub struct Failure {
     /// Kinds of faults under which it has occurred. Empty if it occurs without faults.
     pub faults: Vec<Fault>,
     pub events: Vec<Event>,
-    /// End of the output of each server that the run has started.
-    pub server_logs: Vec<String>,
+    pub crash: Crash,
     /// Time from the start of the run to the first wrong answer, in microseconds.
     pub found_after_us: u64,
+}
+
+/// The state of the servers at a violation.
+#[derive(Debug, Default)]
+pub struct Crash {
+    pub at_us: u64,
+    /// End of the output of each server that the run has started.
+    pub server_logs: Vec<String>,
+    /// Lines on the store's error, on what its disks have lost, and on a control.
+    pub notes: Vec<String>,
+    /// Has a copy of each `{dir}`, and outlasts the run.
+    pub folder: Option<PathBuf>,
+}
+
+impl Crash {
+    pub(super) fn new(faults: &Injector, totals: &Totals) -> Self {
+        Self { at_us: totals.now_us(), server_logs: faults.server_logs(), ..Self::default() }
+    }
+
+    pub(super) fn with_folder(faults: &Injector, totals: &Totals) -> Result<Self> {
+        Ok(Self { folder: Some(faults.new_crash_folder()?), ..Self::new(faults, totals) })
+    }
+
+    pub fn lines(&self) -> Vec<String> {
+        let folder = self.folder.iter().map(|it| format!("crashed folder: {}", it.display()));
+        self.notes.iter().cloned().chain(folder).collect()
+    }
 }

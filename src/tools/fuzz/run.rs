@@ -22,7 +22,7 @@ use super::generate;
 use super::lane::Lane;
 use super::program::{CLIENTS_MAX, Program};
 use super::promise::{Promise, Promises};
-use super::results::{Contradiction, Failure, Verdict};
+use super::results::{Contradiction, Crash, Failure, Verdict};
 use super::scope::{Mode, Options};
 use super::shrink::{SHRINK_TIME, frequency, is_minimal, random_simpler_program, shrink};
 use super::totals::{Totals, lock};
@@ -119,7 +119,7 @@ impl Run {
     /// Tests each promise that has no obstacle, and removes the keys of the run.
     ///
     /// # Errors
-    /// Fails if the store cannot be tested, unless it has violated a promise before.
+    /// Fails if the store cannot be tested, unless it was killed or has violated a promise before.
     pub async fn execute(self: &Arc<Self>, faults: &mut Injector) -> Result<Evidence> {
         let store = self.driver.capabilities();
         let mut evidence = Evidence::default();
@@ -129,12 +129,14 @@ impl Run {
         let has_programs = evidence.tally(Promise::Programs).obstacle.is_none();
         let workloads = self.workloads(has_programs);
         let tested = async {
-            let clients = workloads.run(self.client_count(), &mut evidence, faults).await?;
+            let (clients, ledger) =
+                workloads.run(self.client_count(), &mut evidence, faults).await?;
             self.totals.workloads_us.store(self.totals.now_us(), Ordering::Relaxed);
-            if has_programs {
-                self.run_programs(clients, &mut evidence, faults).await?;
-            }
-            Ok(())
+            let programs = match has_programs.then_some(clients) {
+                Some(clients) => self.run_programs(clients, &mut evidence, faults).await,
+                None => Ok(()),
+            };
+            workloads.finish(ledger, programs, &mut evidence, faults).await
         };
         let mut tested: Result<()> = tested.await;
         _ = self.totals.elapsed_us.compare_exchange(
@@ -146,8 +148,9 @@ impl Run {
         self.totals
             .has_leftover_keys
             .fetch_or(tested.is_err() || !store.deletes, Ordering::Relaxed);
+        let has_killed = faults.is_down || faults.has_ever_returned;
         match tested {
-            Err(error) if evidence.failures.is_empty() => return Err(error),
+            Err(error) if evidence.failures.is_empty() && !has_killed => return Err(error),
             Ok(()) if faults.kinds.iter().any(|kind| kind.is_outage()) => {
                 tested = self.run_outages(&workloads, &mut evidence, faults).await;
             }
@@ -312,7 +315,7 @@ impl Run {
         }
         Failure {
             frequency: Some(rate),
-            server_logs: faults.server_logs(),
+            crash: Crash::new(faults, &self.totals),
             found_after_us,
             ..failure
         }
@@ -485,7 +488,7 @@ impl Run {
             events: contradiction.events(&faults, &self.totals),
             faults,
             contradiction,
-            server_logs: Vec::new(),
+            crash: Crash::default(),
             found_after_us: self.totals.now_us(),
         }
     }

@@ -98,6 +98,7 @@ impl Options {
             PartitionLocks if self.not_promised.has(Create) => {
                 Obstacle::NotClaimed("create is named in --not-promised")
             }
+            PowerDurability if faults.power_obstacle.is_some() => return faults.power_obstacle,
             _ if outage.is_some_and(|it| !faults.kinds.contains(&it)) => {
                 Obstacle::SetUp(match promise {
                     PowerDurability => "needs --faults power",

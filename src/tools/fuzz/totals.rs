@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::answers::Answers;
@@ -35,6 +35,8 @@ pub struct Totals {
     pub has_leftover_keys: AtomicBool,
     /// The latest step of a slow workload, for the user.
     pub progress: watch::Sender<String>,
+    /// Ends the calls that would wait for the next start of the store.
+    pub(super) power_failures: Notify,
     events: Mutex<VecDeque<Event>>,
 }
 

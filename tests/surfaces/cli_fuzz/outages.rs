@@ -32,9 +32,14 @@ fn cut_once(folder: &TempDir, data: &str, way: &str) -> Json {
 #[ignore = "needs seccomp and python3"]
 fn each_way_to_sync_counts_if_it_precedes_the_answer() {
     require(&["python3"]);
-    for (way, violations) in
-        [("O_DSYNC", 0), ("RWF_DSYNC", 0), ("msync", 0), ("wrong-page", 1), ("late", 1)]
-    {
+    for (way, violations) in [
+        ("O_DSYNC", 0),
+        ("RWF_DSYNC", 0),
+        ("msync", 0),
+        ("wrong-page", 1),
+        ("late", 1),
+        ("io_uring", 1),
+    ] {
         let finding = cut_once(&tempdir().unwrap(), "{dir}", way);
         assert!(
             finding["situations"] == 1 && finding["violations"] == violations,
@@ -57,7 +62,6 @@ fn value_that_is_overwritten_in_place_is_lost() {
 fn power_failure_that_may_have_missed_the_store_decides_nothing() {
     require(&["python3"]);
     for (data, way, reason) in [
-        ("{dir}", "io_uring", "io_uring"),
         (".", "none {dir}", "without any sync"),
         (".", "fsync {dir}", "keep all its data in {dir}"),
     ] {

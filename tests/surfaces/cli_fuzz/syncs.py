@@ -11,7 +11,7 @@ from pathlib import Path
 IO_URING_SETUP = 425
 folder, way = Path(sys.argv[1]), sys.argv[2]
 if way == "io_uring":
-    ctypes.CDLL(None).syscall(IO_URING_SETUP, 1, ctypes.create_string_buffer(120))
+    assert ctypes.CDLL(None).syscall(IO_URING_SETUP, 1, ctypes.create_string_buffer(120)) == -1
 
 
 def sync_and_close(file):

@@ -76,6 +76,9 @@ pub struct FuzzArgs {
     /// and partition only with --servers
     #[arg(long, value_name = "LIST", value_parser = parse_faults)]
     pub faults: Option<FaultList>,
+    /// Let a power failure also leave zeros in data that was appended and not synced, as ext4 can
+    #[arg(long)]
+    pub zeros: bool,
     /// Run only this program, again and again, such as 'put a if-absent; get a | delete a'
     #[arg(long, value_name = "STEPS")]
     pub program: Option<Program>,

@@ -92,13 +92,16 @@ fn about_failure(report: &Report, failure: &Failure) -> String {
     text += &format!("**What happened:** {}.\n\n", inline(&failure.contradiction.sentence));
     text += &format!("**How often:** {}.\n\n", inline(&report.evidence.finding(promise).text));
     if failure.faults == [Fault::Power] {
-        text += "The power failure is imitated: after a kill, each file gets the content of its last sync, \
-                 or of the moment before the first of these writes.\n\n";
+        text += "The power failure is imitated. After a kill, files lose all or some pages of the data \
+                 that was not synced, and the changes of names since the last sync may be undone.\n\n";
+    }
+    if let lines @ [_, ..] = &failure.crash.lines()[..] {
+        text += &format!("### The crash\n\n{}\n", block(&lines.join("\n")));
     }
     text += "### Requests and responses\n\nTimes are seconds since the start of the test. A line with `>` \
              was sent, and one with `<` was received.\n\n";
     text += &block(&timeline(failure));
-    text += &about_logs(&failure.server_logs);
+    text += &about_logs(&failure.crash.server_logs);
     text + &format!("\n### How to repeat it\n\n{}", block(&report.repeat_command(failure)))
 }
 

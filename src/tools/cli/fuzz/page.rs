@@ -64,7 +64,13 @@ fn draw(report: &Report, failure: &Failure) -> Page {
     Page {
         invariant: Some((promise.to_string(), promise.sentence().to_owned())),
         // The lines have the time of the store, whose clock a test may set.
-        details: format!("{}\n{}", contradiction.sentence, contradiction.lines.join("\n")),
+        details: [
+            vec![contradiction.sentence.clone()],
+            contradiction.lines.clone(),
+            failure.crash.lines(),
+        ]
+        .concat()
+        .join("\n"),
         command: report.repeat_command(failure),
         why,
         size: format!("{origin}. Violated in {}.", report.evidence.finding(*promise).text),

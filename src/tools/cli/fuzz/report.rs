@@ -17,6 +17,9 @@ use crate::tools::fuzz::{
     Evidence, Failure, Finding, Mode, Obstacle, Promise, Promises, Totals, lock,
 };
 
+/// Number of power failures from which a run that `--for` ends too early exits with 0, like other limited runs.
+const LIMITED_CUTS_MIN: u64 = 3;
+
 pub struct Report<'a> {
     pub args: &'a FuzzArgs,
     pub seed: u64,
@@ -79,8 +82,10 @@ impl Report<'_> {
         }
         // An outage occurs only on request, so its verdict is what the user waits for.
         let is_required = |it: &Finding| {
+            let is_limited =
+                it.promise == Promise::PowerDurability && it.situations >= LIMITED_CUTS_MIN;
             self.args.requires_all_promises()
-                || Promises::OUTAGES.has(it.promise) && it.obstacle.is_none()
+                || Promises::OUTAGES.has(it.promise) && it.obstacle.is_none() && !is_limited
         };
         let missing = self.findings.iter().filter(|it| it.is_missing() && is_required(it));
         let missing: Vec<_> = missing.map(|it| format!("{} ({})", it.promise, it.text)).collect();
@@ -116,6 +121,7 @@ impl Report<'_> {
                 lines.push(format!("program: {}", failure.program));
             }
             lines.extend(failure.contradiction.lines.iter().map(|call| format!("  {call}")));
+            lines.extend(failure.crash.lines().iter().map(|line| format!("  {line}")));
             lines.extend([format!("repeat: {}", self.repeat_command(failure)), String::new()]);
         }
         lines.push(format!("{:20}{:12}evidence", "promise", "verdict"));
@@ -181,6 +187,9 @@ impl Report<'_> {
         } else if !self.fault_kinds.is_empty() || self.args.faults.is_some() {
             command += " --faults none";
         }
+        if self.args.zeros && failure.faults == [Fault::Power] {
+            command += " --zeros";
+        }
         match failure.frequency {
             Some(_) => format!("{command} --program {}", word(&failure.program.to_string())),
             // Reads and versions are also checked after a kill, but only the workload for durability kills.
@@ -201,6 +210,8 @@ impl Report<'_> {
                 "steps": failure.program.step_count(),
                 "found_after_seconds": failure.found_after_us as f64 / 1e6,
                 "calls": failure.contradiction.lines,
+                "crash": failure.crash.notes,
+                "crashed_folder": failure.crash.folder.as_ref().map(|it| it.to_string_lossy()),
                 "repeat": self.repeat_command(failure),
             })
         };

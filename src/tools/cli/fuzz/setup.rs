@@ -19,7 +19,7 @@ use crate::tools::cli::open_store::OpenStore;
 use crate::tools::cli::{output, secret_file};
 use crate::tools::fuzz::drivers::{PlimsollDriver, Target};
 use crate::tools::fuzz::faults::{Disk, Fault, Folder, Injector, Place, Proxy, has_placeholder};
-use crate::tools::fuzz::{CONNECT_TIMEOUT, Driver, Mode, wait_until_available};
+use crate::tools::fuzz::{CONNECT_TIMEOUT, Driver, Mode, Obstacle, wait_until_available};
 
 /// An open store, with its servers and proxies.
 pub struct Setup {
@@ -39,12 +39,25 @@ impl Setup {
         let cluster = if foreign.is_some() { None } else { cluster_options(args, &addresses)? };
         let secret = cluster.as_ref().map(|cluster| cluster.secret.clone());
         let has_folder = foreign.as_ref().is_some_and(Target::has_folder);
-        let kinds = choose_faults(args, &addresses, cluster.is_some(), has_folder)?;
+        let (kinds, power_obstacle) =
+            choose_faults(args, &addresses, cluster.is_some(), has_folder)?;
+        if args.zeros && !kinds.contains(&Fault::Power) {
+            return Err(Error::invalid(
+                "--zeros: the run has no power failures; add --faults power",
+            ));
+        }
         let folder = has_folder.then(|| Folder::new(kinds.contains(&Fault::Power))).transpose()?;
         let place = Place { folder, network: args.network.clone(), server: None };
         let endpoints = addresses.iter().map(|address| address.as_str().into()).collect();
-        let mut faults =
-            Injector { kinds, cluster, endpoints, place: place.clone(), ..Injector::default() };
+        let mut faults = Injector {
+            kinds,
+            cluster,
+            endpoints,
+            place: place.clone(),
+            allows_zeros: args.zeros,
+            power_obstacle,
+            ..Injector::default()
+        };
         let is_starting = !args.start_commands.is_empty();
         // The client of a cluster needs only one of its nodes, but each other endpoint has clients.
         let group_size = if foreign.is_some() { 1 } else { addresses.len().max(1) };
@@ -173,13 +186,15 @@ fn cluster_options(args: &FuzzArgs, addresses: &[String]) -> Result<Option<Clien
     Ok(Some(ClientOptions { addresses: addresses.to_vec(), secret, name: "fuzz".to_owned() }))
 }
 
-/// Returns the faults to inject. Fails if the user has asked for one that is not possible.
+/// Returns the faults to inject, and the reason why "all" lacks power failures.
+///
+/// Fails if the user has asked for one that is not possible.
 fn choose_faults(
     args: &FuzzArgs,
     addresses: &[String],
     is_cluster: bool,
     has_folder: bool,
-) -> Result<Vec<Fault>> {
+) -> Result<(Vec<Fault>, Option<Obstacle>)> {
     let have_folders = match &args.start_commands[..] {
         [] => has_folder,
         commands => commands.iter().any(|command| has_placeholder(command, "{dir}")),
@@ -205,14 +220,14 @@ fn choose_faults(
         Some(format!("{fault} needs {need}"))
     };
 
-    let mut kinds = Vec::new();
+    let (mut kinds, mut power_obstacle) = (Vec::new(), None);
     if let Some(FaultList::Named(requested)) = &args.faults {
         if let Some(obstacle) = requested.iter().copied().find_map(obstacle) {
             return Err(Error::invalid(format!("--faults: {obstacle}")));
         } else if args.mode == Some(Mode::One) && requested.iter().any(|it| *it != Fault::Power) {
             return Err(Error::invalid("--faults: --mode one has no faults; use --mode many"));
         }
-        return Ok(requested.clone());
+        return Ok((requested.clone(), None));
     }
     let has_outages = args.faults.is_some() || args.servers.is_some();
     for &fault in Fault::value_variants() {
@@ -226,12 +241,17 @@ fn choose_faults(
                 return Err(Error::invalid(format!("--promise: the fault {obstacle}")));
             }
             Some(obstacle) if fault == Fault::Power => {
-                output::warning(&format!("the fault {obstacle}"))
+                output::warning(&format!("the fault {obstacle}"));
+                let kind = if args.require { Obstacle::Limit } else { Obstacle::SetUp };
+                power_obstacle = Some(match have_folders {
+                    true => kind("this system offers no seccomp listener"),
+                    false => Obstacle::SetUp("needs the store's data in {dir}"),
+                });
             }
             Some(_) => {}
         }
     }
-    Ok(kinds)
+    Ok((kinds, power_obstacle))
 }
 
 /// Checks that a server listens, or with `is_starting`, that no other server has taken an address.

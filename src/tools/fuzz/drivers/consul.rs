@@ -11,7 +11,6 @@ use serde_json::{Value as Json, json};
 
 use super::http::{HttpConnection, Server, header, status_error};
 use super::url::Url;
-use super::wire::parse_value;
 use crate::core::check::history::{Request, ReturnValue};
 use crate::core::types::entry::{Condition, Entry, Key, Operation, OperationResult};
 use crate::core::types::error::{Error, Result};
@@ -20,6 +19,7 @@ use crate::tools::fuzz::driver::{
     page_answer, unavailable, value_number, version_number, write_answer,
 };
 use crate::tools::fuzz::promise::Promise;
+use crate::tools::fuzz::values::{parse_value, value_text};
 
 pub struct Consul {
     pub server: Server,
@@ -110,7 +110,10 @@ impl ConsulConnection {
             StatusCode::NOT_FOUND if header(&response, "x-consul-index").is_some() => {
                 Ok(Vec::new())
             }
-            StatusCode::OK => items_in(&parse(response.body())?).map(entry_in).collect(),
+            StatusCode::OK => match parse(response.body())? {
+                Json::Array(items) => items.iter().map(entry_in).collect(),
+                _ => Err(Error::invalid("no list in the answer; is this Consul?")),
+            },
             _ => Err(status_error(&response).context("is this Consul?")),
         }
     }
@@ -170,7 +173,7 @@ fn steps(operation: &Operation) -> Vec<Json> {
     }
     match operation {
         Operation::Put { value, .. } => {
-            main_step["Value"] = BASE64_STANDARD.encode(value_number(value).to_string()).into();
+            main_step["Value"] = BASE64_STANDARD.encode(value_text(value)).into();
             vec![main_step]
         }
         // A delete does not say whether its key existed, and a plain `get` fails if it does not.

@@ -16,7 +16,6 @@ use super::http::{HttpConnection, Server, header, status_error};
 use super::s3::{self, Bucket};
 use super::url::Url;
 use super::version_names::VersionNames;
-use super::wire::parse_value;
 use crate::core::check::history::{Request, ReturnValue};
 use crate::core::types::entry::{Condition, Key, ListQuery};
 use crate::core::types::error::{Error, Result};
@@ -25,6 +24,7 @@ use crate::tools::fuzz::driver::{
     unavailable, unsupported, value_number, without_effect,
 };
 use crate::tools::fuzz::promise::{Promise, Promises};
+use crate::tools::fuzz::values::{parse_value, value_text};
 
 /// A store of objects may be far away, and may lock a key for each request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -92,6 +92,14 @@ impl Objects {
         let get = connection.send(Method::GET, &key, Condition::None, String::new()).await?;
         let first = connection.send(Method::DELETE, &key, Condition::None, String::new()).await?;
         let second = connection.send(Method::DELETE, &key, Condition::None, String::new()).await?;
+        // A page for a login, or an envelope around the value, would look like a wrong value.
+        if get.status().is_success() && !matches!(get.body().trim_ascii(), b"1" | b"") {
+            let answer = status_error(&get);
+            return Err(Error::invalid(format!(
+                "a GET must return the body of the PUT, but {}",
+                answer.message()
+            )));
+        }
 
         let store = &mut objects.capabilities;
         store.deletes =
@@ -213,7 +221,7 @@ impl ObjectConnection {
 
     /// Returns the written value, or None if the condition does not hold.
     async fn put(&mut self, key: &Key, value: i64, condition: Condition) -> Result<Option<i64>> {
-        let response = self.send(Method::PUT, key, condition, value.to_string()).await?;
+        let response = self.send(Method::PUT, key, condition, value_text(&value.into())).await?;
         match (response.status(), condition) {
             (status, _) if status.is_success() => {
                 // WebDAV servers need not name the ETag of a write. The write has happened anyway.

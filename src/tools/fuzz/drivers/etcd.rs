@@ -20,6 +20,7 @@ use crate::tools::fuzz::driver::{
     operations_of, page_answer, unsupported, value_number, version_number, write_answer,
 };
 use crate::tools::fuzz::promise::Promise;
+use crate::tools::fuzz::values::{parse_value, value_text};
 
 /// Leases last at least two seconds, and etcd looks for expired ones only twice a second.
 const EXPIRY: Expiry = Expiry::in_real_time(2_000, 2_000);
@@ -150,8 +151,7 @@ impl EtcdConnection {
             Operation::Check { .. } => json!({ "request_range": { "key": key } }),
             Operation::Delete { .. } => json!({ "request_delete_range": { "key": key } }),
             Operation::Put { value, options, .. } => {
-                let mut put =
-                    json!({ "key": key, "value": encode(value_number(value).to_string()) });
+                let mut put = json!({ "key": key, "value": encode(value_text(value)) });
                 if let Some(ttl) = options.ttl {
                     put["lease"] = self.grant_lease(ttl.as_ms() / 1_000).await?;
                 }
@@ -185,7 +185,10 @@ impl EtcdConnection {
             .fetch_max(number(&answer["header"]["raft_term"]).cast_unsigned(), Ordering::Relaxed);
         let message = format!("etcd answered {}", answer["message"]);
         match status {
-            StatusCode::OK => Ok(answer),
+            StatusCode::OK if answer["header"].is_object() => Ok(answer),
+            StatusCode::OK => {
+                Err(Error::invalid(format!("{path}: no header in the answer; is this etcd?")))
+            }
             StatusCode::BAD_REQUEST | StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 Err(Error::invalid(message))
             }
@@ -206,7 +209,7 @@ fn comparison(operation: &Operation) -> Option<Json> {
 
 fn entries_in(range: &Json) -> Result<Vec<Entry>> {
     let entry = |item: &Json| {
-        let value = decode(&item["value"]).parse().unwrap_or_default();
+        let value = parse_value(decode(&item["value"]).as_bytes());
         Ok(new_entry(Key::new(&decode(&item["key"]))?, value, number(&item["mod_revision"])))
     };
     range["kvs"].as_array().into_iter().flatten().map(entry).collect()

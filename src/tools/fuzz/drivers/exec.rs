@@ -22,7 +22,7 @@ use crate::tools::fuzz::driver::{
 };
 use crate::tools::fuzz::promise::Promise;
 
-const FLAGS: [&str; 10] = [
+const FLAGS: [&str; 11] = [
     "conditions",
     "if_absent",
     "if_version",
@@ -33,6 +33,7 @@ const FLAGS: [&str; 10] = [
     "list",
     "fencing",
     "setup",
+    "strings",
 ];
 const TIMES: [&str; 3] = ["ttl_ms", "late_ms", "timeout_ms"];
 
@@ -149,6 +150,7 @@ fn capabilities(greeting: &Json, endpoints: usize) -> Capabilities {
         why_lacking: Capabilities::STORE_LACKS,
         deletes,
         reports_deletes: !flag("blind_deletes", false),
+        has_large_values: flag("strings", false),
         parallel_programs: 2,
         endpoints,
         call_timeout: milliseconds("timeout_ms").map_or(CALL_TIMEOUT, Duration::from_millis),

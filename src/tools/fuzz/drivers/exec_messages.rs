@@ -11,6 +11,7 @@ use crate::tools::fuzz::driver::{
     unsupported, value_number, version_number, write_answer,
 };
 use crate::tools::fuzz::promise::Promise;
+use crate::tools::fuzz::values::{LARGE, parse_value, value_text};
 
 pub struct Codec<'a> {
     pub versions: &'a VersionNames,
@@ -38,6 +39,9 @@ impl Codec<'_> {
     fn operation_json(&self, operation: &Operation) -> Json {
         let key = operation.key().as_str();
         let mut json = match operation {
+            Operation::Put { value, .. } if value_number(value) >= LARGE => {
+                json!({ "op": "put", "key": key, "value": value_text(value) })
+            }
             Operation::Put { value, .. } => {
                 json!({ "op": "put", "key": key, "value": value_number(value) })
             }
@@ -65,16 +69,14 @@ impl Codec<'_> {
             if answer.get("value")?.is_null() {
                 return Some(Err(Error::absent(key.as_str())));
             }
-            return Some(Ok(entry_answer(self.parse_entry(
-                key.clone(),
-                answer["value"].as_i64()?,
-                answer,
-            )?)));
+            let value = self.value_in(answer)?;
+            return Some(Ok(entry_answer(self.parse_entry(key.clone(), value, answer)?)));
         }
         if let Request::List(_) = request {
             let items =
                 answer["items"].as_array()?.iter().map(|item| self.parse_listed_entry(item));
-            return Some(Ok(page_answer(items.collect::<Option<_>>()?, answer["more"] == true)));
+            let has_more = !answer["more"].is_null() && answer["more"].as_bool()?;
+            return Some(Ok(page_answer(items.collect::<Option<_>>()?, has_more)));
         }
 
         // An unconditional delete is not `ok` if the key was absent, but it has not failed.
@@ -111,7 +113,14 @@ impl Codec<'_> {
     }
 
     fn parse_listed_entry(&self, item: &Json) -> Option<Entry> {
-        self.parse_entry(Key::new(item["key"].as_str()?).ok()?, item["value"].as_i64()?, item)
+        self.parse_entry(Key::new(item["key"].as_str()?).ok()?, self.value_in(item)?, item)
+    }
+
+    fn value_in(&self, answer: &Json) -> Option<i64> {
+        match &answer["value"] {
+            Json::String(text) if self.store.has_large_values => Some(parse_value(text.as_bytes())),
+            value => value.as_i64(),
+        }
     }
 
     /// Returns an entry with the version in an answer. Without one, the value serves as the version.

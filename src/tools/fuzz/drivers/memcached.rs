@@ -3,7 +3,7 @@
 
 use async_trait::async_trait;
 
-use super::wire::{Endpoints, Lines, parse_value};
+use super::wire::{Endpoints, Lines};
 use crate::core::check::history::{Request, ReturnValue};
 use crate::core::types::entry::Condition;
 use crate::core::types::error::{Error, Result};
@@ -11,6 +11,7 @@ use crate::tools::fuzz::driver::{
     Capabilities, Connection, Driver, Expiry, condition_failed, entry_answer, new_entry,
     unavailable, unsupported, value_number, version_number,
 };
+use crate::tools::fuzz::values::{parse_value, value_text};
 
 /// The server's clock has whole seconds, and a timer advances it.
 const EXPIRY: Expiry = Expiry::in_real_time(2_000, 1_200);
@@ -83,7 +84,7 @@ fn command(request: &Request) -> Result<String> {
     Ok(match request {
         Request::Get(key) => format!("mg {key} v c\r\n"),
         Request::Put(put) => {
-            let value = value_number(&put.value).to_string();
+            let value = value_text(&put.value);
             let seconds = put.ttl.map_or(0, |ttl| ttl.as_ms() / 1_000);
             format!(
                 "ms {} {} c T{seconds}{}\r\n{value}\r\n",

@@ -11,7 +11,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value as Json, json};
 
 use super::url::Url;
-use super::wire::{Endpoints, Lines, parse_value};
+use super::wire::{Endpoints, Lines};
 use crate::core::check::history::{PutRequest, Request, ReturnValue};
 use crate::core::types::entry::{Condition, Key};
 use crate::core::types::error::{Error, Result};
@@ -20,6 +20,7 @@ use crate::tools::fuzz::driver::{
     new_entry, unavailable, unsupported, value_number, version_number, within, without_effect,
 };
 use crate::tools::fuzz::promise::Promise;
+use crate::tools::fuzz::values::{parse_value, value_text};
 
 // Error codes of JetStream.
 const NO_MESSAGE: i64 = 10_037;
@@ -220,7 +221,7 @@ impl Connection for NatsConnection {
 impl NatsConnection {
     /// Returns the sequence number of the write, or None if its condition does not hold.
     async fn put(&mut self, put: &PutRequest) -> Result<Option<i64>> {
-        let value = value_number(&put.value).to_string();
+        let value = value_text(&put.value);
         let mut expected = match put.condition {
             Condition::None => None,
             Condition::Absent => Some(0),
@@ -250,7 +251,7 @@ impl NatsConnection {
         match answer.get("error") {
             Some(error) if error["err_code"] == WRONG_SEQUENCE => Ok(None),
             Some(error) => Err(api_error(error)),
-            None => Ok(answer["seq"].as_i64()),
+            None => sequence_in(&answer).map(Some),
         }
     }
 
@@ -279,7 +280,7 @@ impl NatsConnection {
                 let head =
                     String::from_utf8_lossy(&decode("hdrs").unwrap_or_default()).into_owned();
                 let message = Message { head, body: decode("data").unwrap_or_default() };
-                Ok((stored["seq"].as_i64().unwrap_or_default(), message.value()))
+                Ok((sequence_in(stored)?, message.value()))
             }
         }
     }
@@ -335,6 +336,10 @@ impl NatsConnection {
             });
         }
     }
+}
+
+fn sequence_in(answer: &Json) -> Result<i64> {
+    answer["seq"].as_i64().ok_or_else(|| Error::invalid("no sequence number in the answer of NATS"))
 }
 
 fn api_error(error: &Json) -> Error {

@@ -23,6 +23,7 @@ use crate::tools::fuzz::driver::{
     version_from_number,
 };
 use crate::tools::fuzz::promise::{Promise, Promises};
+use crate::tools::fuzz::values::{LARGE, parse_value, value_text};
 use crate::tools::fuzz::workloads::CROWD_SIZE;
 
 const SQL_EXPIRY: Expiry = Expiry::in_real_time(200, 0);
@@ -78,7 +79,10 @@ impl PlimsollDriver {
     }
 
     /// Makes the value serve as the version, unless the store numbers its versions.
-    fn with_numbered_version(entry: Entry) -> Entry {
+    fn with_numbered_version(mut entry: Entry) -> Entry {
+        if let Some(text) = entry.value.as_str() {
+            entry.value = parse_value(text.as_bytes()).into();
+        }
         let value_as_version = version_from_number(value_number(&entry.value));
         let version = if entry.version.is_numbered() { entry.version } else { value_as_version };
         Entry { version, expires_at: None, ..entry }
@@ -189,7 +193,10 @@ impl Connection for PlimsollDriver {
             Request::Entry(_) | Request::Has(_) => return Err(unsupported(request)),
             Request::Put(put) => {
                 let options = PutOptions { ttl: put.ttl, condition: put.condition };
-                let value = put.value.as_ref().clone();
+                let value = match value_number(&put.value) {
+                    LARGE.. => value_text(&put.value).into(),
+                    _ => put.value.as_ref().clone(),
+                };
                 store.put(put.key.as_str(), value, options).await.map(ResolvedWrite::Put)
             }
             Request::Delete(delete) => {

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::wire::Transcript;
 use crate::core::types::error::{Error, Result};
-use crate::tools::fuzz::driver::{is_fatal, unavailable, without_effect};
+use crate::tools::fuzz::driver::{is_fatal, store_has_ended, unavailable, without_effect};
 use crate::tools::fuzz::faults::Place;
 use crate::tools::fuzz::process_group::{Signal, signal_group};
 use crate::tools::fuzz::totals::lock;
@@ -113,9 +113,12 @@ impl Process {
     }
 
     pub async fn send(&mut self, request: &Json) -> Result<Json> {
+        let message =
+            || format!("the driver ended instead of answering {:.200}", request.to_string());
         let has_ended = || match &self.program.place.folder {
             Some(folder) if !folder.has_driver(self.id) => unavailable("the power has failed"),
-            _ => Error::invalid(format!("the driver ended instead of answering {request}")),
+            Some(_) => store_has_ended(message()),
+            None => Error::invalid(message()),
         };
         let line = format!("{request}\n");
         self.transcript.sent(&line);

@@ -19,6 +19,7 @@ use crate::tools::fuzz::driver::{
     Capabilities, Connection, Driver, Expiry, answer_from_value, is_fatal, unsupported,
     value_number, version_number, without_effect,
 };
+use crate::tools::fuzz::values::{parse_value, value_text};
 
 /// Script that runs the command in its other arguments if the key has the value `ARGV[1]`.
 const IF_VALUE_EQUALS: &str =
@@ -158,7 +159,7 @@ impl Connection for RedisConnection {
         let value = match request {
             Request::Get(key) => {
                 let reply = self.send(&words(&["GET", key.as_str()])).await?;
-                reply.map(|text| text.parse().unwrap_or_default())
+                reply.map(|text| parse_value(text.as_bytes()))
             }
             Request::Put(put) => {
                 self.send(&put_command(put)).await?.map(|_| value_number(&put.value))
@@ -187,7 +188,7 @@ impl Connection for RedisConnection {
 
 fn put_command(put: &PutRequest) -> Vec<String> {
     let key = put.key.as_str();
-    let mut command = words(&["SET", key, &value_number(&put.value).to_string()]);
+    let mut command = words(&["SET", key, &value_text(&put.value)]);
     if let Some(ttl) = put.ttl {
         command.extend(words(&["PX", &ttl.as_ms().to_string()]));
     }

@@ -18,8 +18,9 @@ use crate::core::types::entry::Condition;
 use crate::core::types::error::{Error, Result};
 use crate::tools::fuzz::driver::{
     CONNECT_TIMEOUT, Capabilities, Connection, Driver, answer_from_value, unavailable, unsupported,
-    value_number, version_number, within,
+    version_number, within,
 };
+use crate::tools::fuzz::values::{parse_value, value_text};
 
 pub struct SqlTable {
     database: Database,
@@ -36,12 +37,11 @@ enum SqlConnection {
     Sqlite(Box<Process>),
 }
 
-/// SQL text and its parameters: `$1` is the key, and the numbers follow.
+/// SQL text and its parameters: `$1` is the key, and the values follow.
 #[derive(Default)]
 struct Statement {
     sql: String,
-    key: Option<String>,
-    numbers: Vec<i64>,
+    parameters: Vec<String>,
 }
 
 impl SqlTable {
@@ -58,7 +58,7 @@ impl SqlTable {
 
     async fn create(database: Database) -> Result<Self> {
         let table = format!("plimsoll_fuzz_{:08x}", fastrand::u32(..));
-        let sql = format!("CREATE TABLE {table} (name TEXT PRIMARY KEY, value BIGINT NOT NULL)");
+        let sql = format!("CREATE TABLE {table} (name TEXT PRIMARY KEY, value TEXT NOT NULL)");
         database.connect(0).await?.query(Statement { sql, ..Statement::default() }).await?;
         Ok(Self { database, table })
     }
@@ -117,12 +117,10 @@ struct TableConnection {
 impl Connection for TableConnection {
     async fn execute(&mut self, request: &Request) -> Result<ReturnValue> {
         let statement = statement_for(request, &self.table)?;
-        let Statement { sql, key, numbers } = &statement;
-        self.transcript
-            .sent(format!("{sql} -- with {:?}, {numbers:?}", key.as_deref().unwrap_or_default()));
-        let value = self.connection.query(statement).await?;
-        self.transcript
-            .received(value.map_or_else(|| "no row".to_owned(), |value| value.to_string()));
+        self.transcript.sent(format!("{} -- with {:?}", statement.sql, statement.parameters));
+        let text = self.connection.query(statement).await?;
+        self.transcript.received(text.as_deref().unwrap_or("no row"));
+        let value = text.map(|text| parse_value(text.as_bytes()));
         answer_from_value(request, value)
     }
 
@@ -138,29 +136,30 @@ impl Connection for TableConnection {
 /// Returns a statement whose result is the value that the request reads, writes or deletes.
 fn statement_for(request: &Request, table: &str) -> Result<Statement> {
     let insert = format!("INSERT INTO {table} VALUES ($1, $2) ON CONFLICT (name)");
-    let (key, sql, numbers) = match request {
+    let (key, sql, values) = match request {
         Request::Get(key) => (key, format!("SELECT value FROM {table} WHERE name = $1"), vec![]),
         Request::Put(put) => {
-            let mut numbers = vec![value_number(&put.value)];
+            let mut values = vec![value_text(&put.value)];
             let sql = match put.condition {
                 Condition::None => format!("{insert} DO UPDATE SET value = $2"),
                 Condition::Absent => format!("{insert} DO NOTHING"),
                 Condition::Version(version) => {
-                    numbers.push(version_number(version));
+                    values.push(version_number(version).to_string());
                     format!("UPDATE {table} SET value = $2 WHERE name = $1 AND value = $3")
                 }
             };
-            (&put.key, sql + " RETURNING value", numbers)
+            (&put.key, sql + " RETURNING value", values)
         }
         Request::Delete(delete) => {
-            let numbers: Vec<_> = delete.if_version.map(version_number).into_iter().collect();
-            let condition = if numbers.is_empty() { "" } else { " AND value = $2" };
+            let values: Vec<_> =
+                delete.if_version.iter().map(|it| version_number(*it).to_string()).collect();
+            let condition = if values.is_empty() { "" } else { " AND value = $2" };
             let sql = format!("DELETE FROM {table} WHERE name = $1{condition} RETURNING value");
-            (&delete.key, sql, numbers)
+            (&delete.key, sql, values)
         }
         _ => return Err(unsupported(request)),
     };
-    Ok(Statement { sql, key: Some(key.to_string()), numbers })
+    Ok(Statement { sql, parameters: [vec![key.to_string()], values].concat() })
 }
 
 impl Database {
@@ -182,8 +181,8 @@ impl Database {
 }
 
 impl SqlConnection {
-    /// Runs a statement, and returns the number in its only row, or None if there is no row.
-    async fn query(&mut self, statement: Statement) -> Result<Option<i64>> {
+    /// Runs a statement, and returns the text in its only row, or None if there is no row.
+    async fn query(&mut self, statement: Statement) -> Result<Option<String>> {
         match self {
             Self::Postgres(client, warning) => {
                 let result = query_postgres(client, &statement).await;
@@ -195,11 +194,10 @@ impl SqlConnection {
                 result.map_err(from_postgres)
             }
             Self::Sqlite(process) => {
-                let Statement { sql, key, numbers } = statement;
+                let Statement { sql, parameters } = statement;
                 process.transcript.take();
-                let answer =
-                    process.send(&json!({ "sql": sql, "key": key, "numbers": numbers })).await?;
-                Ok(answer["value"].as_i64())
+                let answer = process.send(&json!({ "sql": sql, "parameters": parameters })).await?;
+                Ok(answer["value"].as_str().map(str::to_owned))
             }
         }
     }
@@ -208,10 +206,9 @@ impl SqlConnection {
 async fn query_postgres(
     client: &tokio_postgres::Client,
     statement: &Statement,
-) -> Result<Option<i64>, tokio_postgres::Error> {
-    let mut parameters: Vec<(&(dyn ToSql + Sync), Type)> = Vec::new();
-    parameters.extend(statement.key.iter().map(|key| (key as _, Type::TEXT)));
-    parameters.extend(statement.numbers.iter().map(|number| (number as _, Type::INT8)));
+) -> Result<Option<String>, tokio_postgres::Error> {
+    let parameters: Vec<(&(dyn ToSql + Sync), Type)> =
+        statement.parameters.iter().map(|text| (text as _, Type::TEXT)).collect();
     let rows = client.query_typed(&statement.sql, &parameters).await?;
     rows.first().map(|row| row.try_get(0)).transpose()
 }

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rusqlite::OptionalExtension as _;
-use rusqlite::types::Value;
 use serde_json::{Value as Json, json};
 
 use super::process::Program;
@@ -81,11 +80,10 @@ pub fn serve_if_requested(mut arguments: std::env::ArgsOs) -> Option<()> {
     Some(())
 }
 
-fn query(connection: &rusqlite::Connection, request: &Json) -> rusqlite::Result<Option<i64>> {
+fn query(connection: &rusqlite::Connection, request: &Json) -> rusqlite::Result<Option<String>> {
     let Some(sql) = request["sql"].as_str() else { return Ok(None) };
-    let key = request["key"].as_str().map(|key| Value::Text(key.to_owned()));
-    let numbers = request["numbers"].as_array().into_iter().flatten().map(|it| it.as_i64().into());
-    let parameters = rusqlite::params_from_iter(key.into_iter().chain(numbers));
+    let texts = request["parameters"].as_array().into_iter().flatten().map(Json::as_str);
+    let parameters = rusqlite::params_from_iter(texts);
     // `query_one` steps to the end of the statement, and so reports a commit that fails.
     connection.prepare(&sql.replace('$', "?"))?.query_one(parameters, |row| row.get(0)).optional()
 }

@@ -135,8 +135,3 @@ impl Lines {
         Ok(block)
     }
 }
-
-/// Reads a stored value. Anything but an integer becomes 0, which no client writes.
-pub fn parse_value(bytes: &[u8]) -> i64 {
-    str::from_utf8(bytes.trim_ascii()).ok().and_then(|text| text.parse().ok()).unwrap_or_default()
-}

@@ -6,7 +6,9 @@
 
 mod cluster;
 mod place;
+mod power;
 mod proxy;
+mod restart;
 mod server;
 
 cfg_if::cfg_if! {
@@ -21,7 +23,6 @@ cfg_if::cfg_if! {
 
 use std::fmt;
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,13 +31,15 @@ use fastrand::Rng;
 use tokio::time::sleep;
 
 use super::driver::{CALL_TIMEOUT, Driver, wait_until_available};
-use super::process_group::{Signal, signal_group, stop_all_groups};
+use super::evidence::Obstacle;
 use super::promise::{Promise, Promises};
-use super::totals::{Totals, lock};
+use super::totals::Totals;
 use crate::core::types::error::{Error, Result};
 use crate::network::client::ClientOptions;
 pub use place::{Folder, Place, fill_in, has_placeholder};
+pub use power::{CrashState, Moment, PowerCut};
 pub use proxy::Proxy;
+pub use restart::SECOND_ATTEMPT_PAUSE;
 pub use server::Server;
 
 /// Time without a fault before each fault, in milliseconds.
@@ -46,8 +49,6 @@ const NETWORK_FAULT_MS: std::ops::Range<u64> = 100..300;
 const OVERLOAD_TIME: Duration = Duration::from_millis(800);
 /// Time after which a client gives up a call that should outlast a fault.
 const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(12);
-/// Time before a power failure in which no sync returns.
-const STALL_TIME: Duration = Duration::from_millis(100);
 const REPORTED_LOG_LINES: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -114,18 +115,6 @@ pub const fn host_of(index: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, index as u8 + 1, 2)
 }
 
-/// What a power failure has done to one folder.
-pub struct PowerCut {
-    /// Number of syncs since the disk was armed.
-    pub syncs: u64,
-    /// Names of the files that have lost data.
-    pub changed_files: Vec<String>,
-    /// A file of the store that the failure has not reached. Writes may have survived in it.
-    pub outside_file: Option<PathBuf>,
-    /// Reason why a sync may have been missed. Writes may have been lost through that.
-    pub blind_spot: Option<String>,
-}
-
 /// Injects faults into the servers of a run.
 #[derive(Default)]
 pub struct Injector {
@@ -139,6 +128,13 @@ pub struct Injector {
     pub endpoints: Vec<Arc<str>>,
     /// The place of the driver's processes, with the network of `--servers`.
     pub place: Place,
+    /// True if a power failure may leave zeros in appended data.
+    pub allows_zeros: bool,
+    /// Reason why the power can't fail, although the user has asked for all faults.
+    pub power_obstacle: Option<Obstacle>,
+    /// True from a restart until the store answers.
+    pub is_down: bool,
+    pub has_ever_returned: bool,
 }
 
 impl Injector {
@@ -189,7 +185,7 @@ impl Injector {
                 };
                 disturb_during(&self.proxies, fault, evict).await?;
             }
-            Fault::Kill => return self.kill(false, || {}, driver, totals).await,
+            Fault::Kill => self.kill(false, || {}, totals)?,
             Fault::Power | Fault::Partition => unreachable!("only workloads have outages"),
             Fault::Pause => {
                 // Some pauses outlast the time limit of a call, whose write then takes effect late.
@@ -199,15 +195,14 @@ impl Injector {
                 self.servers[index].pause_for(time).await;
             }
         }
-        self.end_fault(driver, totals, false).await
+        self.end_fault(driver, totals).await
     }
 
-    /// Kills one random server or all of them, and starts them again. Returns when the store answers.
-    pub(super) async fn kill(
+    /// Kills one random server or all of them, and starts them again.
+    pub(super) fn kill(
         &mut self,
         kills_all: bool,
         on_kill: impl FnOnce(),
-        driver: &dyn Driver,
         totals: &Totals,
     ) -> Result<()> {
         self.check_servers_run()?;
@@ -222,55 +217,13 @@ impl Injector {
             ));
         }
         on_kill();
-        for server in &mut self.servers[victims] {
-            server.kill();
-            server.restart()?;
-        }
-        self.end_fault(driver, totals, true).await
+        self.servers[victims].iter_mut().for_each(Server::kill);
+        self.restart()
     }
 
-    fn disks(&self) -> impl Iterator<Item = &Disk> {
+    fn folders(&self) -> impl Iterator<Item = &Arc<Folder>> {
         let places = self.servers.iter().map(|server| &server.place).chain([&self.place]);
-        places.filter_map(|place| place.folder.as_ref()?.disk.as_ref())
-    }
-
-    /// Makes all data durable. From now on, a power failure spares only what the store syncs.
-    pub(super) fn arm_disks(&mut self) -> Result<()> {
-        self.check_servers_run()?;
-        self.disks().try_for_each(Disk::arm).map_err(|error| cannot_inject(Fault::Power, &error))
-    }
-
-    /// Cuts the power of all armed disks, and starts the servers again.
-    pub(super) async fn cut_power(
-        &mut self,
-        on_cut: impl FnOnce(),
-        totals: &Totals,
-    ) -> Result<Vec<PowerCut>> {
-        self.disks().for_each(Disk::stall);
-        totals.record_event("the disk hangs: no further sync returns".to_owned());
-        sleep(STALL_TIME).await;
-        on_cut();
-        self.servers.iter().for_each(Server::freeze);
-        totals.record_event("the power fails: all processes of the store are killed".to_owned());
-
-        // No driver can start while this is locked.
-        let mut drivers = self.place.folder.as_ref().map(|folder| lock(&folder.drivers));
-        let ids = drivers.as_deref_mut().map(std::mem::take).unwrap_or_default();
-        let groups: Vec<_> = ids.into_iter().flat_map(stop_all_groups).collect();
-        groups.into_iter().for_each(|group| _ = signal_group(group, Signal::Kill));
-        self.servers.iter_mut().for_each(Server::kill);
-        let cuts: std::io::Result<Vec<_>> = self.disks().map(Disk::cut).collect();
-        let cuts = cuts.map_err(|error| cannot_inject(Fault::Power, &error))?;
-        for (number, PowerCut { changed_files: files, .. }) in (1..).zip(&cuts) {
-            let names = match files.len() {
-                0 => continue,
-                1..=5 => files.join(", "),
-                count => format!("{} and {} other files", files[..3].join(", "), count - 3),
-            };
-            totals.record_event(format!("disk {number} loses the unsynced data of {names}"));
-        }
-        self.servers.iter_mut().try_for_each(Server::restart)?;
-        Ok(cuts)
+        places.filter_map(|place| place.folder.as_ref())
     }
 
     /// Cuts off one server from the others, or with None, connects all again.
@@ -286,14 +239,15 @@ impl Injector {
     }
 
     /// Waits until the store answers again.
-    pub(super) async fn end_fault(
-        &mut self,
-        driver: &dyn Driver,
-        totals: &Totals,
-        has_restarted: bool,
-    ) -> Result<()> {
-        let available = self.while_servers_run(wait_until_available(driver, has_restarted)).await;
-        totals.end_fault("the fault is over, and the store answers reads");
+    pub(super) async fn end_fault(&mut self, driver: &dyn Driver, totals: &Totals) -> Result<()> {
+        let available = match self.is_down {
+            true => self.await_return(driver).await,
+            false => self.while_servers_run(wait_until_available(driver, false)).await,
+        };
+        totals.end_fault(match available {
+            Ok(()) => "the fault is over, and the store answers reads",
+            Err(_) => "the fault is over, but the store does not answer",
+        });
         available
     }
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use super::PowerCut;
+use super::{Moment, PowerCut};
 
 pub enum Disk {}
 
@@ -31,11 +31,19 @@ impl Disk {
         match *self {}
     }
 
-    pub fn stall(&self) {}
+    pub fn aim(&self, _moment: Moment) {}
+
+    pub fn is_hanging(&self) -> bool {
+        match *self {}
+    }
+
+    pub fn undo(&self, _crashed: &Path) -> io::Result<()> {
+        match *self {}
+    }
 
     pub fn disarm(&self) {}
 
-    pub fn cut(&self) -> io::Result<PowerCut> {
+    pub fn cut(&self, _allows_zeros: bool) -> io::Result<PowerCut> {
         match *self {}
     }
 }

@@ -25,7 +25,15 @@ pub struct Folder {
 impl Folder {
     pub fn new(may_lose_power: bool) -> Result<Arc<Self>> {
         let create = || {
-            let parent = tempfile::Builder::new().prefix("plimsoll-fuzz-").tempdir()?;
+            let below =
+                |root: &Path| tempfile::Builder::new().prefix("plimsoll-fuzz-").tempdir_in(root);
+            // MariaDB takes /dev/shm for persistent memory, and syncs nothing there.
+            let parent = match std::env::temp_dir() {
+                root if may_lose_power && root.starts_with("/dev/shm") => {
+                    below(Path::new("/tmp")).or_else(|_| below(&root))?
+                }
+                root => below(&root)?,
+            };
             let path = parent.path().join("data");
             fs::create_dir(&path)?;
             let disk = may_lose_power.then(|| Disk::new(&path)).transpose()?;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::place::{Place, fill_in};
 use crate::core::types::error::{Error, Result};
 use crate::core::types::quote::{shell_path, visible};
+use crate::tools::fuzz::driver::store_has_ended;
 use crate::tools::fuzz::process_group::{
     Signal, adopt_orphans, reap_group, shell_command, signal_group, stop_all_groups,
 };
@@ -58,7 +59,13 @@ impl Server {
         }
     }
 
+    /// Starts the server again, unless it runs.
     pub(super) fn restart(&mut self) -> Result<()> {
+        if self.check_runs().is_ok() {
+            return Ok(());
+        }
+        // The command may have left children.
+        self.kill();
         self.process = spawn(&self.command, &self.place, &self.log)
             .map_err(|error| Error::unavailable(format!("--start: {error}")))?;
         Ok(())
@@ -81,7 +88,7 @@ impl Server {
         } else {
             ""
         };
-        Err(Error::invalid(format!(
+        Err(store_has_ended(format!(
             "--start: the server has ended ({status}){fix}\nIts last output:\n{last_lines}"
         )))
     }
@@ -101,6 +108,19 @@ impl Server {
     /// Stops the server until it is killed.
     pub(super) fn freeze(&self) {
         stop_all_groups(self.process.id());
+    }
+
+    /// Asks the server to end, and kills it after ten seconds.
+    pub(super) async fn terminate(&mut self) {
+        let id = self.process.id();
+        signal_group(id, Signal::Terminate);
+        for _ in 0..500 {
+            if self.check_runs().is_err() && !signal_group(id, Signal::Continue) {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        self.kill();
     }
 
     pub(super) fn kill(&mut self) {

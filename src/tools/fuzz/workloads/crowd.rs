@@ -2,19 +2,20 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
+use super::ledger::Ledger;
 use crate::core::check::history::Request;
 use crate::core::types::entry::{Condition, Key, Operation, PutOptions, Ttl, Version};
 use crate::core::types::error::{Error, Result};
 use crate::tools::fuzz::client::{Client, Exchange};
 use crate::tools::fuzz::driver::{Capabilities, Driver, START_TIMEOUT, operations_of};
 use crate::tools::fuzz::promise::{Promise, Promises};
-use crate::tools::fuzz::results::Contradiction;
+use crate::tools::fuzz::results::{Contradiction, Crash};
 use crate::tools::fuzz::totals::{Totals, lock};
 
 /// Reason why a round of a workload has ended early.
@@ -49,7 +50,11 @@ pub struct Crowd {
     pub key_prefix: String,
     /// The deciding situations of the current round, each with its contradiction if there is one.
     pub situations: Vec<(Promise, Option<Contradiction>)>,
+    /// Belongs to the violation in the current round, if the servers have been restarted since.
+    pub crash: Option<Crash>,
     pub written_keys: BTreeSet<Key>,
+    /// The keys that stay in the store, and are read after each fault.
+    pub ledger: Ledger,
 }
 
 impl Crowd {
@@ -153,20 +158,27 @@ impl Crowd {
                 queues[turn].push((index, get(key)));
             }
         }
-        let requests = queues.clone();
+        let requests = Vec::from_iter(queues.iter().map(|it| (it.clone(), AtomicUsize::new(0))));
         let script = move |turn: usize, calls: &[Exchange]| {
             let first_failure = calls.iter().rev().take_while(|call| !call.is_answered()).last();
             let failing_us =
                 first_failure.zip(calls.last()).map_or(0, |(a, b)| b.answered_us - a.sent_us);
-            let (_, read) =
-                requests[turn].get(calls.iter().filter(|it| it.is_answered()).count())?;
+            let (queue, failures) = &requests[turn];
+            failures.fetch_add(first_failure.is_some().into(), Ordering::Relaxed);
+            let (_, read) = queue.get(calls.len() - failures.load(Ordering::Relaxed))?;
             (Duration::from_micros(failing_us) < START_TIMEOUT).then(|| read.clone())
         };
         let mut reads = vec![Vec::new(); keys.len()];
         for (calls, queue) in self.together(script).await?.into_iter().zip(queues) {
             let mut answered = calls.into_iter().filter(Exchange::is_answered);
-            for (index, _) in queue {
-                reads[index].push(answered.next().ok_or_else(|| self.unanswered())?);
+            for (index, read) in queue {
+                reads[index].push(answered.next().ok_or_else(|| {
+                    let (seconds, problem) =
+                        (START_TIMEOUT.as_secs(), lock(&self.totals.last_problem));
+                    Stop::Undecided(format!(
+                        "the store did not answer `{read}` for {seconds} s: {problem}"
+                    ))
+                })?);
             }
         }
         Ok(reads)
@@ -187,7 +199,7 @@ impl Crowd {
         let mut calls: Vec<_> = calls.into_iter().cloned().collect();
         calls.sort_by_key(|call| call.sent_us);
         let lines = (0..calls.len()).map(|index| Exchange::line(&calls, index)).collect();
-        let wrong_call = calls.len() - 1;
+        let wrong_call = calls.len().saturating_sub(1);
         let contradiction = Contradiction {
             sentence,
             lines,
@@ -206,8 +218,24 @@ impl Crowd {
         self.written_keys.extend(puts.map(|put| put.key().clone()));
     }
 
-    /// Deletes the keys of all rounds so far.
+    /// Takes a key out of the ledger.
+    pub fn release(&mut self, key: &Key) {
+        self.written_keys.extend(self.ledger.0.remove_entry(key).map(|(key, _)| key));
+    }
+
+    pub fn describe_keys(&self) -> String {
+        let sizes = if self.store.has_large_values { "small and large" } else { "only small" };
+        format!("{} keys with {sizes} values", self.ledger.0.len())
+    }
+
+    pub async fn delete_ledger(&mut self) -> Result<()> {
+        self.written_keys.extend(std::mem::take(&mut self.ledger.0).into_keys());
+        self.delete_keys().await
+    }
+
+    /// Deletes the keys of all rounds so far, except those of the ledger.
     pub async fn delete_keys(&mut self) -> Result<()> {
+        self.written_keys.retain(|key| !self.ledger.0.contains_key(key));
         let keys: Vec<_> = std::mem::take(&mut self.written_keys).into_iter().collect();
         let deletes: Vec<_> = keys.iter().map(|key| Request::delete(key.clone(), None)).collect();
         let (count, total, can_delete) = (self.clients.len(), keys.len(), self.store.deletes);

@@ -171,8 +171,10 @@ pub async fn hold_locks(crowd: &mut Crowd, time_left: Duration) -> Round {
     let locks = crowd.spread(locks).await?;
     let_pass(&*crowd.driver, hold_ms).await;
     let has_all_locks = locks.iter().all(Exchange::is_ok);
-    let locks = losses::by_key(locks);
-    let lost = losses::read_back(crowd, &locks).await?.lost;
+    // A run with this workload has no kills, so nothing else uses the ledger.
+    crowd.ledger.extend(locks.into_iter().filter(Exchange::is_ok));
+    let losses = losses::read_back(crowd).await;
+    let (locks, lost) = (std::mem::take(&mut crowd.ledger.0), losses?.lost);
     (lost.len()..locks.len()).for_each(|_| crowd.keeps(Promise::LongTtl));
     for miss in lost {
         let sentence = format!("a lock with a TTL of ten minutes was gone after {hold_ms} ms");

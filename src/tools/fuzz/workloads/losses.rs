@@ -2,14 +2,13 @@
 //!
 //! A write is lost only if no endpoint has it, although all of them show newer writes.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use super::crowd::{Crowd, Round, Stop, put};
-use crate::core::check::history::CallResult;
-use crate::core::types::entry::{Condition, Key};
+use super::ledger::Miss;
+use crate::core::types::entry::Condition;
 use crate::tools::fuzz::client::Exchange;
 use crate::tools::fuzz::promise::Promise;
 
@@ -19,60 +18,27 @@ const SETTLE_TIME: Duration = Duration::from_secs(60);
 const RECOVERY_TIME: Duration = Duration::from_millis(250);
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 
-/// The writes of each key in their order. One client has sent all of them.
-pub type Writes = BTreeMap<Key, Vec<Exchange>>;
-
-/// Groups writes by their keys, and leaves out the keys without an acknowledged write.
-pub fn by_key(calls: impl IntoIterator<Item = Exchange>) -> Writes {
-    let mut writes = Writes::new();
-    for write in calls {
-        writes.entry(write.key().expect("a write has a key").clone()).or_default().push(write);
-    }
-    writes.retain(|_, writes| writes.iter().any(Exchange::is_ok));
-    writes
-}
-
-/// An acknowledged write, and a later read that does not see it.
-pub struct Miss<'a> {
-    pub write: &'a Exchange,
-    pub read: Exchange,
-    /// The older write that the read shows instead, if any.
-    older: Option<&'a Exchange>,
-}
-
-impl<'a> Miss<'a> {
-    /// Compares a read with the writes of its key. A write without an answer may happen at any time.
-    pub fn of(writes: &'a [Exchange], read: &Exchange) -> Option<Self> {
-        let last = writes.iter().rposition(|it| it.is_ok() && it.answered_us < read.sent_us)?;
-        let stored = read.entry().map(|(value, _)| value);
-        let shown = writes.iter().rposition(|write| write.written_value() == stored);
-        let is_right =
-            shown.is_some_and(|at| at >= last || matches!(writes[at].result, CallResult::Unknown));
-        let older = shown.map(|at| &writes[at]);
-        (!is_right).then(|| Self { write: &writes[last], read: read.clone(), older })
-    }
-
-    pub fn calls(&self) -> impl Iterator<Item = &Exchange> {
-        self.older.into_iter().chain([self.write, &self.read])
-    }
-}
-
 #[derive(Default)]
-pub struct Losses<'a> {
-    pub lost: Vec<Miss<'a>>,
+pub struct Losses {
+    pub lost: Vec<Miss>,
     /// Reads that have missed a write which another read has found.
-    pub stale: Vec<Miss<'a>>,
+    pub stale: Vec<Miss>,
 }
 
-/// Reads all keys on all endpoints.
-pub async fn read_back<'a>(crowd: &mut Crowd, writes: &'a Writes) -> Round<Losses<'a>> {
-    let reads = crowd.read_everywhere(&writes.keys().collect::<Vec<_>>()).await?;
-    let first_miss = |(writes, reads): (&'a Vec<_>, Vec<_>)| {
-        reads.iter().find_map(|read| Miss::of(writes, read))
-    };
-    let lost = writes.values().zip(reads).filter_map(first_miss).collect();
-    let mut losses = Losses { lost, stale: Vec::new() };
+/// Reads all keys of the ledger on all endpoints.
+pub async fn read_back(crowd: &mut Crowd) -> Round<Losses> {
+    crowd.ledger.prune(crowd.totals.now_us());
+    let keys = Vec::from_iter(crowd.ledger.0.keys().cloned());
+    let (mut losses, mut news) = (Losses::default(), Vec::new());
+    for mut reads in crowd.read_everywhere(&Vec::from_iter(&keys)).await? {
+        match reads.iter().find_map(|read| crowd.ledger.miss(read)) {
+            Some(miss) => losses.lost.push(miss),
+            None if crowd.ledger.is_news(&reads) => news.extend(reads.pop()),
+            None => {}
+        }
+    }
     if losses.lost.is_empty() {
+        crowd.ledger.extend(news);
         return Ok(losses);
     }
 
@@ -86,10 +52,10 @@ pub async fn read_back<'a>(crowd: &mut Crowd, writes: &'a Writes) -> Round<Losse
         let suspects = std::mem::take(&mut losses.lost);
         let keys: Vec<_> = suspects.iter().filter_map(|miss| miss.write.key()).collect();
         let reads = crowd.read_everywhere(&keys).await?;
-        for ((earlier, key), reads) in suspects.into_iter().zip(keys).zip(reads) {
-            let misses: Option<Vec<_>> =
-                reads.iter().map(|it| Miss::of(&writes[key], it)).collect();
-            match misses {
+        for (earlier, reads) in suspects.into_iter().zip(reads) {
+            match reads.iter().map(|it| crowd.ledger.miss(it)).collect::<Option<Vec<_>>>() {
+                // No lag explains a value that nobody has written.
+                _ if earlier.is_damage() => losses.lost.push(earlier),
                 Some(mut misses) => losses.lost.extend(misses.pop()),
                 None => losses.stale.push(earlier),
             }
@@ -98,17 +64,19 @@ pub async fn read_back<'a>(crowd: &mut Crowd, writes: &'a Writes) -> Round<Losse
     Ok(losses)
 }
 
-/// Counts a fault after which `total` keys were read. `fault` names it, as in "a kill".
-pub fn judge(crowd: &mut Crowd, promise: Promise, lost: &[Miss<'_>], total: usize, fault: &str) {
+/// Counts a violation if keys are lost, and forgets these. `fault` names the cause, as in "a kill".
+pub fn report(crowd: &mut Crowd, promise: Promise, lost: &[Miss], fault: &str) {
     // The oldest write shows for how long the store leaves an acknowledged write at risk.
-    match lost.iter().min_by_key(|miss| miss.write.answered_us) {
-        Some(oldest) => {
-            let sentence =
-                format!("{} of {total} keys lost an acknowledged write in {fault}", lost.len());
-            crowd.violates(promise, sentence, oldest.calls());
-        }
-        None => crowd.keeps(promise),
-    }
+    let Some(oldest) = lost.iter().min_by_key(|it| (it.is_damage(), it.write.answered_us)) else {
+        return;
+    };
+    let what = match oldest.is_damage() {
+        true => "got a value that no client has written",
+        false => "lost an acknowledged write",
+    };
+    let sentence = format!("{} of {} keys {what} in {fault}", lost.len(), crowd.ledger.0.len());
+    crowd.violates(promise, sentence, oldest.calls());
+    lost.iter().filter_map(|miss| miss.read.key()).for_each(|key| crowd.release(key));
 }
 
 /// Waits until the store accepts writes, and each endpoint shows the writes of all endpoints.

@@ -10,11 +10,15 @@ mod conditions;
 mod crowd;
 mod expiry;
 mod kill;
+mod ledger;
 mod losses;
 mod outages;
 mod partition;
+mod power;
 mod race;
 mod reads;
+mod recovery;
+mod stream;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,11 +32,13 @@ use super::driver::Driver;
 use super::evidence::Evidence;
 use super::faults::{Fault, Injector};
 use super::promise::{Promise, Promises};
-use super::results::Failure;
+use super::results::{Crash, Failure};
 use super::totals::Totals;
 use crate::core::types::entry::Condition;
 use crate::core::types::error::Result;
 use crowd::{Crowd, Round, Stop, get, put};
+use ledger::Ledger;
+use recovery::Breakdown;
 
 /// Number of clients that take part in a race.
 pub const CROWD_SIZE: usize = 16;
@@ -96,20 +102,21 @@ pub struct Workloads<'a> {
 }
 
 impl Workloads<'_> {
-    /// Collects evidence for each promise that has no obstacle. Returns the clients for further use.
+    /// Collects evidence for each promise that has no obstacle. Returns the clients for further
+    /// use, and the keys for [`Self::finish`].
     pub async fn run(
         &self,
         client_count: usize,
         evidence: &mut Evidence,
         faults: &mut Injector,
-    ) -> Result<Vec<Client>> {
+    ) -> Result<(Vec<Client>, Ledger)> {
         let may_kill = client_count > 1
             && faults.kinds.contains(&Fault::Kill)
             && self.claimed.has(Promise::Durability);
         let mut workloads = choose_workloads(evidence, may_kill);
         let mut crowd = self.new_crowd(client_count, PATIENCE, faults);
         if workloads.is_empty() {
-            return Ok(crowd.clients);
+            return Ok((crowd.clients, crowd.ledger));
         }
         if faults.place.network.is_some() {
             partition::await_agreement(&mut crowd, faults, "the servers form no cluster").await?;
@@ -122,14 +129,15 @@ impl Workloads<'_> {
             let Some((_, workload)) = open.min_by_key(|(urgency, it)| (*urgency, it.cost)) else {
                 break;
             };
-            self.begin_round(&mut crowd, workload.rounds, &format!("r{number}"), evidence);
+            let has_killed = workload.promises[0] == Promise::Durability;
+            let name = if has_killed { "kill".to_owned() } else { format!("r{number}") };
+            self.begin_round(&mut crowd, workload.rounds, &name, evidence);
 
             let started = Instant::now();
             let round = self.run_round(workload, &mut crowd, faults).await;
             let is_race = matches!(workload.promises[0], Promise::Create | Promise::CompareAndSet);
             workload.cost += started.elapsed() / if is_race { RACE_SHARE } else { 1 };
             workload.rounds += 1;
-            let has_killed = workload.promises[0] == Promise::Durability;
             self.record(
                 if has_killed { &[Fault::Kill] } else { &[] },
                 &mut crowd,
@@ -141,7 +149,13 @@ impl Workloads<'_> {
                     workload.undecided_rounds = 0;
                     workload.decided_rounds += 1;
                 }
-                Err(Stop::Failed(error)) => return Err(error),
+                Err(Stop::Failed(error)) => {
+                    workload
+                        .promises
+                        .iter()
+                        .for_each(|promise| evidence.tally(*promise).missing = 1);
+                    return Err(error);
+                }
                 Err(Stop::Undecided(reason)) => {
                     workload.undecided_rounds += 1;
                     for promise in &workload.promises {
@@ -157,7 +171,40 @@ impl Workloads<'_> {
             workload.promises.iter().for_each(|promise| evidence.tally(*promise).doubt.clear());
         }
         crowd.delete_keys().await?;
-        Ok(crowd.clients)
+        Ok((crowd.clients, crowd.ledger))
+    }
+
+    /// Reads the keys of the kills once more after the faults of the programs, and removes them.
+    pub async fn finish(
+        &self,
+        ledger: Ledger,
+        programs: Result<()>,
+        evidence: &mut Evidence,
+        faults: &mut Injector,
+    ) -> Result<()> {
+        if ledger.0.is_empty() && !faults.is_down {
+            return programs;
+        }
+        let count = CROWD_SIZE.max(self.driver.capabilities().endpoints);
+        let mut crowd = Crowd { ledger, ..self.new_crowd(count, PATIENCE, faults) };
+        self.begin_round(&mut crowd, 0, "kill", evidence);
+        evidence.tally(Promise::Durability).coverage =
+            format!(", {}; the page cache survives", crowd.describe_keys());
+        let tally = evidence.tally(Promise::Programs);
+        let have_passed = tally.situations > 0 && tally.violations == 0;
+        let judged = async {
+            let recovery = match programs {
+                Err(error) if faults.is_down => Err(Breakdown::of_start(error)?),
+                Ok(()) if have_passed => recovery::read_all(&mut crowd, faults).await?,
+                other => return other,
+            };
+            kill::judge(&mut crowd, faults, recovery).await.map(drop)
+        };
+        let judged = judged.await;
+        evidence.tally(Promise::Durability).missing = judged.is_err().into();
+        self.record(&[Fault::Kill], &mut crowd, evidence, faults);
+        judged?;
+        crowd.delete_ledger().await
     }
 
     /// Creates a client. The numbers below that of the first client are for probes of the endpoints.
@@ -187,7 +234,9 @@ impl Workloads<'_> {
             round: 0,
             key_prefix: self.key_prefix.to_owned(),
             situations: Vec::new(),
+            crash: None,
             written_keys: BTreeSet::new(),
+            ledger: Ledger::default(),
         }
     }
 
@@ -269,14 +318,22 @@ impl Workloads<'_> {
             let Some(contradiction) = contradiction else { continue };
             tally.violations += 1;
             if tally.violations == 1 {
+                let crash =
+                    crowd.crash.take_if(|_| promise.without_outage() == Promise::Durability);
+                let events = match (&crash, contradiction.calls.first()) {
+                    (Some(Crash { at_us, .. }), first) => {
+                        self.totals.events_during(first.map_or(*at_us, |it| it.sent_us)..*at_us)
+                    }
+                    (None, _) => contradiction.events(kinds, self.totals),
+                };
                 evidence.add_failure(Failure {
                     promise,
                     program: promise.example().parse().expect("the examples are programs"),
                     frequency: None,
                     faults: kinds.to_vec(),
-                    events: contradiction.events(kinds, self.totals),
+                    events,
                     contradiction,
-                    server_logs: faults.server_logs(),
+                    crash: crash.unwrap_or_else(|| Crash::new(faults, self.totals)),
                     found_after_us: self.totals.now_us(),
                 });
             }

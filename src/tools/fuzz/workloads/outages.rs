@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::crowd::{Crowd, Round, Stop};
-use super::{PATIENCE, Workloads, kill, partition};
-use crate::core::types::error::Result;
+use super::{PATIENCE, Workloads, partition, power};
+use crate::core::types::error::{Error, Result};
 use crate::tools::fuzz::evidence::{Evidence, Obstacle};
 use crate::tools::fuzz::faults::{Fault, Injector};
 use crate::tools::fuzz::promise::Promise;
@@ -19,8 +19,12 @@ const LEADERS_WANTED: usize = 6;
 const HUNT_END: Duration = Duration::from_secs(100);
 /// Pause before a second attempt. A server that was cut off before may not have its vote back yet.
 const REST_TIME: Duration = Duration::from_secs(15);
-/// Number of undecided power failures after which further ones would be undecided too.
-const UNDECIDED_CUTS_MAX: usize = 2;
+/// Number of undecided power failures in a row after which further ones would be undecided too.
+const UNDECIDED_CUTS_MAX: usize = 4;
+/// Time for which a run without `--for` goes on beyond the least evidence.
+const POWER_TIME: Duration = Duration::from_secs(20);
+/// The same while a kind of sync has not met each crash state.
+const POWER_TIME_WITH_GAPS: Duration = Duration::from_secs(60);
 
 impl Workloads<'_> {
     /// Tests the promises for outages. Each kind gets one round, and further ones until `end`.
@@ -47,16 +51,25 @@ impl Workloads<'_> {
         }
 
         let mut crowd = self.new_crowd(client_count, PATIENCE, faults);
-        let mut undecided = 0;
+        let (started, standard) = (Instant::now(), Promise::PowerDurability.standard());
+        let (mut coverage, mut undecided) = (power::Coverage::default(), 0);
+        // The keys stay, because their folder ends with the run.
         for number in 0.. {
-            self.begin_round(&mut crowd, number, &format!("power{number}"), evidence);
-            let round = kill::cut_power_during_writes(&mut crowd, faults).await;
-            undecided += usize::from(
-                self.end_round(round, Fault::Power, &mut crowd, evidence, faults).await?.is_none(),
-            );
+            self.begin_round(&mut crowd, number, "power", evidence);
+            let round = power::cut_during_writes(&mut crowd, faults, &mut coverage).await;
+            let result = self.end_round(round, Fault::Power, &mut crowd, evidence, faults)?;
             let tally = evidence.tally(Promise::PowerDurability);
-            let has_enough = tally.situations >= Promise::PowerDurability.standard().wanted;
-            if is_over(end, has_enough) || tally.violations > 0 || undecided >= UNDECIDED_CUTS_MAX {
+            tally.coverage = coverage.describe(&crowd, faults);
+            undecided = if result.is_some() { 0 } else { undecided + 1 };
+            if undecided == 0 {
+                tally.doubt.clear();
+            } else if undecided == UNDECIDED_CUTS_MAX {
+                tally.missing = 1;
+                return Err(Error::unavailable(tally.doubt.clone()));
+            }
+            let time = if coverage.is_complete() { POWER_TIME } else { POWER_TIME_WITH_GAPS };
+            let goal = if started.elapsed() < time { standard.wanted } else { standard.needed };
+            if is_over(end, tally.situations >= goal) || tally.violations > 0 {
                 break;
             }
         }
@@ -90,7 +103,8 @@ impl Workloads<'_> {
             self.begin_round(&mut crowd, number, &format!("cut{number}"), evidence);
             let round = partition::cut_off(&mut crowd, faults, turn % servers, is_hunt).await;
             let was_leader =
-                self.end_round(round, Fault::Partition, &mut crowd, evidence, faults).await?;
+                self.end_round(round, Fault::Partition, &mut crowd, evidence, faults)?;
+            crowd.delete_keys().await?;
             if was_leader.is_some() && turn < servers {
                 aims.iter().for_each(|it| evidence.tally(*it).missing -= 1);
             }
@@ -110,11 +124,11 @@ impl Workloads<'_> {
                 tokio::time::sleep(REST_TIME).await;
             }
         }
-        Ok(())
+        crowd.delete_ledger().await
     }
 
     /// Records a round. Returns its result, or None if it has decided nothing.
-    async fn end_round<T>(
+    fn end_round<T>(
         &self,
         round: Round<T>,
         fault: Fault,
@@ -123,18 +137,18 @@ impl Workloads<'_> {
         faults: &Injector,
     ) -> Result<Option<T>> {
         self.record(&[fault], crowd, evidence, faults);
-        let result = match round {
-            Ok(result) => Some(result),
-            Err(Stop::Failed(error)) => return Err(error),
-            Err(Stop::Undecided(reason)) => {
-                for promise in aims(fault, evidence) {
-                    evidence.tally(promise).doubt.clone_from(&reason);
-                }
-                None
-            }
+        let (result, doubt) = match round {
+            Ok(result) => return Ok(Some(result)),
+            Err(Stop::Failed(error)) => (Err(error), String::new()),
+            Err(Stop::Undecided(reason)) => (Ok(None), reason),
         };
-        crowd.delete_keys().await?;
-        Ok(result)
+        for promise in aims(fault, evidence) {
+            let tally = evidence.tally(promise);
+            // The error may hide a loss, so the earlier rounds are not enough.
+            (tally.doubt, tally.missing) =
+                (doubt.clone(), tally.missing.max(result.is_err().into()));
+        }
+        result
     }
 }
 

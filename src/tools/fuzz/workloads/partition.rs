@@ -9,13 +9,17 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::crowd::{Crowd, Round, Stop, get, key_in, put};
-use super::losses::{self, Miss, Writes};
+use super::ledger::{KEYS_MAX, Ledger, Miss};
+use super::stream::sized;
+use super::{losses, recovery};
 use crate::core::check::history::Request;
 use crate::core::types::entry::{Condition, Key};
 use crate::core::types::error::{Error, Result};
 use crate::tools::fuzz::client::Exchange;
+use crate::tools::fuzz::driver::Capabilities;
 use crate::tools::fuzz::faults::{Injector, host_of};
 use crate::tools::fuzz::promise::Promise;
+use crate::tools::fuzz::results::Crash;
 use crate::tools::fuzz::totals::{Totals, lock};
 
 /// The clients of each server. A read must not wait for a write that hangs.
@@ -42,6 +46,7 @@ pub enum Role {
 struct Traffic {
     totals: Arc<Totals>,
     key_prefix: String,
+    store: Capabilities,
     can_create: bool,
     /// Start of the endpoint of the server that is cut off.
     isolated: String,
@@ -75,6 +80,7 @@ pub async fn cut_off(
     let traffic = Arc::new(Mutex::new(Traffic {
         totals: Arc::clone(&totals),
         key_prefix: crowd.key_prefix.clone(),
+        store: crowd.store,
         can_create: crowd.trusted.has(Promise::Create),
         isolated: format!("{}:", host_of(server)),
         started_us: totals.now_us(),
@@ -97,22 +103,21 @@ pub async fn cut_off(
 
     let [writes, locks, mut reads] =
         std::array::from_fn(|role| calls[role * servers..][..servers].concat());
-    let (writes, locks) =
-        (losses::by_key(writes), losses::by_key(locks.into_iter().filter(Exchange::is_ok)));
+    let surplus = (crowd.ledger.0.len() >= KEYS_MAX).then(|| writes.clone());
+    crowd.ledger.extend(writes);
+    let locks = Ledger::of(locks.into_iter().filter(Exchange::is_ok));
     reads.retain(|read| read.is_answered() && read.sent_us > lock(&traffic).cut_us);
-    let has_locked = locks.values().flatten().any(|call| lock(&traffic).is_progress(call));
+    let has_locked = locks.0.values().flatten().any(|call| lock(&traffic).is_progress(call));
     let is_evidence = takeover.is_some_and(|was_leader| was_leader || !is_hunt);
     judge_locks(crowd, &locks, is_evidence && has_locked);
-    judge_reads(crowd, &writes, &reads, is_evidence);
+    judge_reads(crowd, &reads, is_evidence);
 
     totals
         .progress
         .send_replace(format!("server {} is connected again; the cluster settles", server + 1));
     await_agreement(crowd, faults, "the cluster did not settle after a partition").await?;
-    let lost = losses::read_back(crowd, &writes).await?.lost;
-    if is_evidence || !lost.is_empty() {
-        losses::judge(crowd, Promise::PartitionWrites, &lost, writes.len(), "a partition");
-    }
+    judge_writes(crowd, faults, is_evidence).await?;
+    surplus.iter().flatten().filter_map(Exchange::key).for_each(|key| crowd.release(key));
     takeover.ok_or_else(|| {
         let (number, seconds) = (server + 1, CUT_TIME_MAX.as_secs());
         Stop::Undecided(format!(
@@ -189,7 +194,7 @@ impl Traffic {
                 };
                 Some(put(
                     &key_in(&self.key_prefix, format!("{turn}-{name}")),
-                    number + 1,
+                    sized(number + 1, &self.store),
                     condition,
                 ))
             }
@@ -232,7 +237,20 @@ impl Traffic {
     }
 }
 
-fn judge_locks(crowd: &mut Crowd, holders: &Writes, is_evidence: bool) {
+async fn judge_writes(crowd: &mut Crowd, faults: &mut Injector, is_evidence: bool) -> Result<()> {
+    let (promise, fault) = (Promise::PartitionWrites, "a partition");
+    match recovery::read_all(crowd, faults).await? {
+        Ok(losses) if losses.lost.is_empty() && is_evidence => crowd.keeps(promise),
+        Ok(losses) => losses::report(crowd, promise, &losses.lost, fault),
+        Err(breakdown) => {
+            let crash = Crash::new(faults, &crowd.totals);
+            return Err(breakdown.report(crowd, faults, (promise, fault), crash).await?);
+        }
+    }
+    Ok(())
+}
+
+fn judge_locks(crowd: &mut Crowd, Ledger(holders): &Ledger, is_evidence: bool) {
     let shared: Vec<_> = holders.values().filter(|holders| holders.len() > 1).collect();
     if let Some(first) = shared.first() {
         let sentence =
@@ -243,10 +261,9 @@ fn judge_locks(crowd: &mut Crowd, holders: &Writes, is_evidence: bool) {
     }
 }
 
-fn judge_reads(crowd: &mut Crowd, writes: &Writes, reads: &[Exchange], is_evidence: bool) {
-    let misses: Vec<_> =
-        reads.iter().filter_map(|read| Miss::of(writes.get(read.key()?)?, read)).collect();
-    let age_us = |miss: &Miss<'_>| miss.read.sent_us - miss.write.answered_us;
+fn judge_reads(crowd: &mut Crowd, reads: &[Exchange], is_evidence: bool) {
+    let misses: Vec<_> = reads.iter().filter_map(|read| crowd.ledger.miss(read)).collect();
+    let age_us = |miss: &Miss| miss.read.sent_us.saturating_sub(miss.write.answered_us);
     if let Some(worst) = misses.iter().max_by_key(|miss| age_us(miss)) {
         let sentence = format!(
             "{} of {} reads in a partition did not see an acknowledged write",

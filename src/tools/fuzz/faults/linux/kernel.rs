@@ -1,12 +1,16 @@
 //! The system calls for which no library has a safe function.
 #![allow(unsafe_code, reason = "that is the job of this module")]
 
+use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
 
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::thread::{UnshareFlags, set_no_new_privs, unshare_unsafe};
-use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
+use seccompiler::{
+    BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,
+    SeccompRule,
+};
 
 /// Moves this process, which must have only one thread, into a new user namespace.
 pub fn enter_new_user_namespace() -> io::Result<()> {
@@ -24,12 +28,20 @@ pub fn enter_new_network_namespace() -> io::Result<()> {
 pub struct Listener(OwnedFd);
 
 impl Listener {
-    /// Makes this thread report the calls with these numbers.
-    pub fn install(numbers: &[i64]) -> io::Result<Self> {
+    /// Makes this thread report the calls with these numbers. If a call comes with flags, each
+    /// after the index of its argument, one of them must be set.
+    pub fn install(calls: Vec<(i64, Vec<(u8, u64)>)>) -> io::Result<Self> {
         // The library has no action that notifies a listener, so another one keeps its place.
         const REPORT: SeccompAction = SeccompAction::Trace(0);
         let compile = || {
-            let rules = numbers.iter().map(|number| (*number, Vec::new())).collect();
+            let mut rules = BTreeMap::new();
+            for (number, flags) in calls {
+                let has_flag = |(index, flag)| {
+                    let (length, test) = (SeccompCmpArgLen::Dword, SeccompCmpOp::MaskedEq(flag));
+                    SeccompRule::new(vec![SeccompCondition::new(index, length, test, flag)?])
+                };
+                rules.insert(number, flags.into_iter().map(has_flag).collect::<Result<_, _>>()?);
+            }
             let processor = std::env::consts::ARCH.try_into()?;
             BpfProgram::try_from(SeccompFilter::new(
                 rules,
@@ -91,7 +103,15 @@ impl Listener {
     /// Lets the kernel execute a call, unless its thread was killed meanwhile.
     pub fn resume(&self, id: u64) {
         let flags = libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32;
-        let answer = libc::seccomp_notif_resp { id, val: 0, error: 0, flags };
+        self.answer(libc::seccomp_notif_resp { id, val: 0, error: 0, flags });
+    }
+
+    /// Ends a call without executing it: with the number of an error, or 0 for a success.
+    pub fn skip(&self, id: u64, error: i32) {
+        self.answer(libc::seccomp_notif_resp { id, val: 0, error: -error, flags: 0 });
+    }
+
+    fn answer(&self, answer: libc::seccomp_notif_resp) {
         // SAFETY: the structure is the one that the request reads.
         while unsafe {
             libc::ioctl(self.0.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_SEND, &raw const answer)

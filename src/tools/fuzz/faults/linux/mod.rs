@@ -3,10 +3,17 @@
 //! Seccomp filters, network namespaces and capabilities belong to a thread, and pass to the
 //! processes that it starts. So a thread takes them on, and starts a server as usual.
 
+mod aim;
+mod calls;
+mod changes;
+mod content;
 mod disk;
+mod image;
+mod journal;
 mod kernel;
 mod network;
-mod synced_files;
+#[cfg(test)]
+mod tests;
 
 pub use disk::Disk;
 pub use network::Network;

@@ -1,0 +1,151 @@
+//! Power failures of all servers at once.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::{Disk, Fault, Injector, Server, cannot_inject};
+use crate::core::types::error::Result;
+use crate::tools::fuzz::process_group::{Signal, signal_group, stop_all_groups};
+use crate::tools::fuzz::totals::{Totals, lock};
+
+/// Time before a power failure in which no sync returns.
+const STALL_TIME: Duration = Duration::from_millis(100);
+/// Time for the answers that are on their way when the power fails.
+const ANSWER_TIME: Duration = Duration::from_millis(20);
+const NAMED_LOSSES_MAX: usize = 6;
+
+/// The sync at which a disk begins to hang.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Moment {
+    Next,
+    /// At or just after the kind of sync that the fewest failures have hit.
+    InTurn,
+    /// The same for a kind that is new or takes long to come, such as that of a compaction.
+    Rare,
+}
+
+#[derive(Clone, Copy, Default, PartialEq)]
+pub enum CrashState {
+    /// All names are there, but only synced data.
+    #[default]
+    LostData,
+    /// The latest changes of names and lengths are lost too.
+    LostNames,
+    /// All names are there, and some pages of the unsynced data.
+    TornWrites,
+    /// The same, but each file has its full length.
+    Zeros,
+}
+
+/// What a power failure has done to one folder.
+#[derive(Default)]
+pub struct PowerCut {
+    pub state: CrashState,
+    /// Number of syncs since the writes began.
+    pub syncs: u64,
+    /// How many kinds of syncs have met each state so far, and how many there are.
+    pub kinds_of_syncs: (usize, usize),
+    /// What it has taken, such as "the removal of test.db-journal".
+    pub losses: Vec<String>,
+    /// True if a file has kept a part of its unsynced data.
+    pub has_torn: bool,
+    /// A file of the store that the failure has not reached. Writes may have survived in it.
+    pub outside_file: Option<PathBuf>,
+    /// Reason why a call may have been missed, so that the failure was too harsh or too mild.
+    pub blind_spot: Option<String>,
+}
+
+impl PowerCut {
+    /// Returns the state that the folder really has, or None if it has lost nothing.
+    pub fn effect(&self) -> Option<CrashState> {
+        let is_as_chosen = self.has_torn || self.state == CrashState::LostNames;
+        (!self.losses.is_empty()).then_some(if is_as_chosen {
+            self.state
+        } else {
+            CrashState::LostData
+        })
+    }
+
+    /// Returns a sentence for each disk.
+    pub fn describe(cuts: &[Self]) -> impl Iterator<Item = String> {
+        (1..).zip(cuts).map(|(number, Self { losses, .. })| match losses.len() {
+            0 => format!("disk {number} loses nothing"),
+            1..=NAMED_LOSSES_MAX => format!("disk {number} loses {}", losses.join("; ")),
+            count => format!(
+                "disk {number} loses {}; and {} more",
+                losses[..NAMED_LOSSES_MAX].join("; "),
+                count - NAMED_LOSSES_MAX
+            ),
+        })
+    }
+}
+
+impl Injector {
+    pub(super) fn disks(&self) -> impl Iterator<Item = &Disk> {
+        self.folders().filter_map(|folder| folder.disk.as_ref())
+    }
+
+    /// Begins a period of writes. After the first call, only what the store syncs is durable.
+    pub fn arm_disks(&mut self) -> Result<()> {
+        self.check_servers_run()?;
+        self.disks().try_for_each(Disk::arm).map_err(|error| cannot_inject(Fault::Power, &error))
+    }
+
+    /// Lets a random disk choose the moment of the next failure.
+    pub fn aim_disk(&self, moment: Moment) {
+        fastrand::choice(Vec::from_iter(self.disks())).iter().for_each(|disk| disk.aim(moment));
+    }
+
+    /// Returns a future that ends once a disk hangs.
+    pub fn hanging_disk(&self) -> impl Future<Output = ()> + use<> {
+        let folders = Vec::from_iter(self.folders().cloned());
+        async move {
+            while !folders.iter().filter_map(|it| it.disk.as_ref()).any(Disk::is_hanging) {
+                sleep(Duration::from_millis(2)).await;
+            }
+        }
+    }
+
+    /// Cuts the power of all disks. The calls of the clients end, and the servers stay down.
+    pub async fn cut_power(
+        &mut self,
+        on_cut: impl FnOnce(),
+        totals: &Totals,
+    ) -> Result<Vec<PowerCut>> {
+        self.disks().for_each(|disk| disk.aim(Moment::Next));
+        totals.record_event("the disk hangs: no further sync returns".to_owned());
+        sleep(STALL_TIME).await;
+        on_cut();
+        totals.record_event("the power fails: all processes of the store are killed".to_owned());
+        let allows_zeros = self.allows_zeros;
+        let cuts = self.without_processes(|_, disk| disk.cut(allows_zeros))?;
+        PowerCut::describe(&cuts).for_each(|sentence| totals.record_event(sentence));
+        sleep(ANSWER_TIME).await;
+        totals.power_failures.notify_waiters();
+        Ok(cuts)
+    }
+
+    /// Saves what the latest power failure has left, and gives the disks back what they have lost.
+    pub fn undo_power_failure(&mut self, crashed: &Path) -> Result<()> {
+        self.without_processes(|number, disk| disk.undo(&crashed.join(format!("disk-{number}"))))
+            .map(drop)
+    }
+
+    /// Kills all processes of the store, and then works on each disk.
+    fn without_processes<T>(
+        &mut self,
+        work: impl Fn(u32, &Disk) -> std::io::Result<T>,
+    ) -> Result<Vec<T>> {
+        self.servers.iter().for_each(Server::freeze);
+        // No driver can start while this is locked.
+        let mut drivers = self.place.folder.as_ref().map(|folder| lock(&folder.drivers));
+        let ids = drivers.as_deref_mut().map(std::mem::take).unwrap_or_default();
+        let groups: Vec<_> = ids.into_iter().flat_map(stop_all_groups).collect();
+        groups.into_iter().for_each(|group| _ = signal_group(group, Signal::Kill));
+        self.servers.iter_mut().for_each(Server::kill);
+        let results = (1..).zip(self.disks()).map(|(number, disk)| work(number, disk));
+        results.collect::<Result<_, _>>().map_err(|error| cannot_inject(Fault::Power, &error))
+    }
+}

@@ -1,0 +1,88 @@
+"""`flawed.py FOLDER DESIGN [FLAW]` is a driver whose store survives each crash, unless it has a flaw.
+
+With LAST_SYNC set, the process closes its output and hangs at the sync with that number. Its files stay open.
+"""
+
+import itertools
+import json
+import os
+import signal
+import sys
+import zlib
+from pathlib import Path
+
+folder, design, flaw = Path(sys.argv[1]), sys.argv[2], "".join(sys.argv[3:])
+syncs = itertools.count(1)
+
+
+def sync(path):
+    if str(next(syncs)) == os.environ.get("LAST_SYNC"):
+        os.close(1)
+        signal.pause()
+    file = os.open(path, os.O_RDONLY)
+    os.fsync(file)
+    os.close(file)
+
+
+def replace(name, content):
+    new = folder / "new"
+    new.unlink(missing_ok=True)
+    new.write_text(json.dumps(content))
+    if flaw != "no-file-sync":
+        sync(new)
+    new.rename(folder / name)
+    if flaw != "no-folder-sync":
+        sync(folder)
+
+
+def load(name):
+    return json.loads((folder / name).read_text()) if (folder / name).exists() else None
+
+
+class Files:
+    get, put = staticmethod(load), staticmethod(replace)
+
+
+class Log:
+    def __init__(self):
+        self.file = (folder / "log").open("ab+", buffering=0)
+        self.entries, self.records, self.recent = load("snapshot") or {}, [], {}
+        self.get = self.entries.get
+        for record in (folder / "log").read_bytes().splitlines(keepends=True):
+            if not record.endswith(b"\n") or (record[:8] != b"%08x" % zlib.crc32(record[8:]) and flaw != "no-checksum"):
+                break
+            self.entries.update([json.loads(record[8:], strict=False)])
+            self.records.append(record)
+        if flaw == "rewrites-at-start":
+            self.file.truncate(0)
+            self.file.write(b"".join(self.records))
+        elif flaw != "keeps-torn-tail":
+            self.file.truncate(sum(map(len, self.records)))
+        sync(folder / "log")
+        sync(folder)
+
+    def put(self, key, value):
+        record = json.dumps([key, value]).encode() + b"\n"
+        self.records.append(b"%08x" % zlib.crc32(record) + record)
+        self.file.write(self.records[-1])
+        if value is not None or flaw != "no-sync-of-deletes":
+            sync(folder / "log")
+        self.entries[key] = self.recent[key] = value
+        if len(self.records) >= int(os.environ.get("RECORDS_MAX", "200")):
+            if flaw == "compacts-early":
+                self.file.truncate(0)
+            replace("snapshot", self.recent if flaw == "forgets-old-data" else self.entries)
+            self.file.truncate(0)
+            sync(folder / "log")
+            self.records = []
+
+
+store = {"files": Files, "log": Log}[design]()
+for request in map(json.loads, sys.stdin):
+    answer = {"blind_deletes": True, "strings": True}
+    if request["op"] == "get":
+        answer = {"value": store.get(request["key"])}
+    elif request["op"] != "hello":
+        store.put(request["key"], request.get("value"))
+        answer = {"ok": True}
+    print(json.dumps(answer), flush=True)

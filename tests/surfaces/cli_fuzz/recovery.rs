@@ -1,0 +1,88 @@
+//! Tests stores that recover wrongly from a crash. `.ci/power` runs the same ones on real ext4.
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::Value as Json;
+use tempfile::{TempDir, tempdir};
+
+use super::{fuzz, plimsoll, redis};
+use crate::support::program::require;
+
+const POWER: &str = "--promise=power-durability";
+/// A run ends at its violation. The long time is for bad luck on a busy machine.
+const UNTIL_FOUND: &str = "--for=600s";
+
+fn fuzz_flawed(folder: &TempDir, store: &str, options: &[&str], exit_code: i32) -> Json {
+    require(&["python3"]);
+    fs::write(folder.path().join("flawed.py"), include_str!("flawed.py")).unwrap();
+    let target = format!("exec:python3 -S flawed.py {{dir}} {store}");
+    fuzz(folder, &[&[&target, POWER, "--mode=one"], options].concat(), exit_code)
+}
+
+fn crashed_file(report: &Json, name: &str) -> std::path::PathBuf {
+    Path::new(report["failure"]["crashed_folder"].as_str().unwrap()).join("disk-1").join(name)
+}
+
+#[test]
+#[ignore = "needs seccomp and python3"]
+fn each_flaw_of_a_recovery_is_found_with_its_cause() {
+    for (store, cause) in [
+        ("files no-folder-sync", "the renaming of new to"),
+        ("files no-file-sync", "can't read its keys"),
+        ("log forgets-old-data", "the store fails too"),
+        ("log keeps-torn-tail", "lost an acknowledged write"),
+        ("log no-sync-of-deletes", "lost an acknowledged write"),
+        ("log compacts-early", "lost an acknowledged write"),
+        ("log rewrites-at-start", "during the recovery"),
+    ] {
+        let report = fuzz_flawed(&tempdir().unwrap(), store, &[UNTIL_FOUND, "--page=p.html"], 1);
+        assert!(report["failure"].to_string().contains(cause), "{store}: {report}");
+    }
+}
+
+#[test]
+#[ignore = "needs seccomp and python3"]
+fn log_without_checksums_holds_until_appends_can_have_zeros() {
+    let folder = tempdir().unwrap();
+    let finding = &fuzz_flawed(&folder, "log no-checksum", &[], 0)["promises"]["power-durability"];
+    assert!(
+        finding["verdict"] == "holds" && finding["situations"].as_u64() >= Some(30),
+        "{finding}"
+    );
+    assert!(finding["evidence"].to_string().contains("zeros left out"), "{finding}");
+
+    let report = fuzz_flawed(&folder, "log no-checksum", &[UNTIL_FOUND, "--zeros"], 1);
+    assert!(fs::read(crashed_file(&report, "log")).unwrap().contains(&0));
+    assert!(report["failure"]["repeat"].to_string().contains("--zeros"), "{report}");
+}
+
+#[test]
+#[ignore = "needs seccomp"]
+fn sqlite_with_its_defaults_rolls_back_its_last_commit() {
+    let folder = tempdir().unwrap();
+    let report = fuzz(&folder, &["sqlite:{dir}/test.db", POWER, UNTIL_FOUND], 1);
+    let crash = report["failure"]["crash"].to_string();
+    assert!(
+        crash.contains("removal of test.db-journal") && crash.contains("has all its keys"),
+        "{report}"
+    );
+    assert!(crashed_file(&report, "test.db").exists());
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn server_that_does_not_return_is_a_finding_unless_its_command_is_wrong() {
+    require(&["redis-server"]);
+    let (folder, (url, start)) = (tempdir().unwrap(), redis("--appendonly yes"));
+    let stale_lock =
+        format!("--start=mkdir {{dir}}/lock || exit 3; trap : TERM; {start}; rmdir {{dir}}/lock");
+    let report = fuzz(&folder, &[&url, &stale_lock, "--promise=durability", "--page=p.html"], 1);
+    assert_eq!(report["failure"]["explanation"], "the store did not come back after a kill");
+    assert!(crashed_file(&report, "lock").exists());
+
+    let only_once = format!("--start=mkdir {{dir}}/lock && exec {start}");
+    let output = plimsoll(&folder, &["fuzz", &url, &only_once, "--promise=durability"]);
+    let table = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.code() == Some(2) && table.contains("--start is wrong"), "{output:?}");
+}
