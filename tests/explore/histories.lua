@@ -1,6 +1,6 @@
 -- Prints the history of each run on a Raft store, followed by an empty line.
 local db = require("store").get("app:deployments")
-local KINDS = {[errors.CONFLICT] = "CONFLICT", [errors.NOT_FOUND] = "NOT_FOUND", [errors.UNAVAILABLE] = "UNAVAILABLE"}
+local KINDS = {[errors.CONFLICT] = "CONFLICT", [errors.NOT_FOUND] = "NOT_FOUND"}
 
 require("explore").test("histories", {preemptions = 1}, function(t)
   local calls, clock = {}, 0
@@ -10,7 +10,9 @@ require("explore").test("histories", {preemptions = 1}, function(t)
     local entry, err = (call.put and db.put or db.entry)(db, "k", ...)
     clock = clock + 1
     call.to, call.ok = clock, entry and {value = entry.value, version = entry.version}
-    call.failed = err and KINDS[err:kind()] and {kind = KINDS[err:kind()], version = err:details().version}
+    if err and err:details().outcome ~= "unknown" then
+      call.failed = {kind = KINDS[err:kind()] or "UNAVAILABLE", version = err:details().version}
+    end
     call.unknown = not (call.ok or call.failed) or nil
     return entry
   end

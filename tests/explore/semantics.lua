@@ -107,3 +107,33 @@ explore.test("[failed] an invalid call after a fault", function(t)
   end)
   t:run()
 end)
+
+for _, pair in ipairs {"Unavailable none", "Timeout none", "RateLimited none", "Unavailable unknown", "Timeout unknown"} do
+  needs(pair:find("none") and "error" or "unknown", "no write ends with " .. pair, function(t)
+    twice(t, function()
+      local _, err = db:set("k", 1)
+      assert(not err or err:kind() .. " " .. err:details().outcome ~= pair)
+    end)
+  end)
+end
+
+needs("stale", "only one node deletes a key", function(t)
+  replicas:set("code", 1)
+  local a, b = twice(t, replicas.delete, replicas, "code")
+  assert(not (a.result and b.result))
+end)
+
+local function after_expiry(seconds, main)
+  return function(t)
+    db:set("k", 1, 5)
+    time.sleep(5 + seconds)
+    twice(t, main)
+  end
+end
+local function is_gone() assert(not db:has("k")) end
+needs("stale", "an entry is gone at its deadline", after_expiry(0.1, is_gone))
+explore.test("[holds] an entry is gone soon after its deadline", after_expiry(0.2, is_gone))
+explore.test("[holds] no entry returns after an expiry was seen", after_expiry(0, function()
+  local is_there, err = db:has("k")
+  if not is_there and not err then is_gone() end
+end))

@@ -103,6 +103,33 @@ fn each_fault_has_its_effect_and_no_other() {
 }
 
 #[test]
+fn time_passes_in_calls_and_pauses_but_not_in_a_loop_that_ends_by_itself() {
+    check_verdicts("time", None).unwrap();
+}
+
+#[test]
+fn random_runs_find_an_early_race_of_a_large_test() {
+    let source = r#"local db = require("store").get("app:deployments")
+        require("explore").test("large", {seconds = 600}, function(t)
+          for actor = 1, 4 do
+            t:actor(actor, function()
+              if actor > 2 and db:set("ready" .. actor, 1) and db:has("ready" .. 7 - actor) then
+                local is_there, err = db:has("child")
+                if not is_there and not err and db:set("child", 1) then db:increment("children") end
+              end
+              for line = 1, 6 do db:set(actor .. "/" .. line, 1) end
+            end)
+          end
+          t:run()
+          assert(db:get("children") ~= 2)
+        end)"#;
+    let text = explore_text(source, None).stdout;
+    let runs =
+        text.strip_prefix("failed: large (").and_then(|it| it.split(' ').next()?.parse().ok());
+    assert!(matches!(runs, Some(1_001..=1_600)) && !text.contains("FAULT"), "{text}");
+}
+
+#[test]
 fn escapes_are_errors_and_cut_loops_are_named() {
     check_hazards(None).unwrap();
 }
@@ -146,6 +173,10 @@ fn failure_is_told_as_in_the_manual_and_can_be_replayed_and_drawn() {
     let replayed = run(&folder, &["explore", "visits.lua", "--replay", schedule]);
     assert!(replayed.stdout.lines().skip(1).eq(ran.stdout.lines().skip(1)), "{replayed:?}");
     assert_eq!(run(&folder, &["explore", "visits.lua", "--replay", "0.0"]).code, 2);
+
+    // Version 0.1.1 has printed this schedule.
+    let old = run(&folder, &["explore", "visits.lua", "--replay", "3.4"]);
+    assert_eq!(old.stdout, replayed.stdout.replace(schedule, "3.4"));
 }
 
 #[test]
@@ -174,6 +205,7 @@ fn file_without_a_valid_test_does_not_pass() {
         (String::new(), "has no test"),
         (VISITS.replace("faults = 1", "fault = 1"), "fault is no option"),
         (VISITS.replace("faults = 1", "faults = -1"), "is no count"),
+        (VISITS.replace("faults = 1", "latency = -1"), "is no time"),
         (VISITS.replace("faults = 1", "without = {'crush'}"), "is no fault"),
     ] {
         let ran = explore_text(&source, None);

@@ -21,6 +21,17 @@ pub struct Explorer {
     owner: Owned<explorer::Explorer>,
 }
 
+impl Explorer {
+    fn engine(&self, config: &Config, name: String) -> ExploredEngine {
+        ExploredEngine::new(
+            self.explorer.clone(),
+            config.0.clone(),
+            plimsoll::Actor::anonymous(),
+            name,
+        )
+    }
+}
+
 #[pymethods]
 impl Explorer {
     #[new]
@@ -28,12 +39,15 @@ impl Explorer {
         faults: f64,
         preemptions: f64,
         without: Vec<String>,
+        latency: f64,
+        longest_pause: f64,
         seconds: f64,
         replay: Option<&str>,
     ) -> PyResult<Self> {
         let start = || {
             let explorer = explorer::Explorer::default();
-            explorer.start_test(Options::new(faults, preemptions, &without, replay)?, seconds)?;
+            let options = Options::new(faults, preemptions, &without, replay)?;
+            explorer.start_test(options.with_times(latency, longest_pause)?, seconds)?;
             let owner = plimsoll_bindings::open(plimsoll::Config::builder().build()?)?
                 .adopt(explorer.clone())?;
             plimsoll::Result::Ok(Self { explorer, owner })
@@ -52,17 +66,20 @@ impl Explorer {
     }
 
     fn store(&self, config: &Config, engine: String, id: &str) -> PyResult<Store> {
-        let engine = ExploredEngine::new(
-            self.explorer.clone(),
-            config.0.clone(),
-            plimsoll::Actor::anonymous(),
-            engine,
-        );
-        engine
+        self.engine(config, engine)
             .store(id)
             .and_then(|store| self.owner.adopt(store))
             .map(|store| Store(store, None))
             .or_raise()
+    }
+
+    fn is_open(&self, config: &Config, engine: String, id: &str) -> bool {
+        self.engine(config, engine).is_open(id)
+    }
+
+    #[staticmethod]
+    fn is_injected(message: &str) -> bool {
+        explorer::is_injected(message)
     }
 
     fn step(&self, label: Option<String>) -> PyResult<Call> {
@@ -120,15 +137,24 @@ impl Explorer {
     }
 
     /// Ends a run. After the last one, writes the page, and returns the verdict and its text.
+    ///
+    /// `ending` follows the schedule in the text of a replay.
     fn end_run(
         &self,
         failure: Option<String>,
         test: &str,
         page: Option<PathBuf>,
+        ending: &str,
     ) -> PyResult<Option<(String, String)>> {
+        if crate::intercept::is_displaced() {
+            self.explorer.reject(
+                "a library such as time_machine has replaced the clock; leave it out, and let the \
+                 virtual time pass with time.sleep",
+            );
+        }
         let Some(report) = self.explorer.end_run(failure) else { return Ok(None) };
         let (mut lines, replay) =
-            (report.lines(test), format!("@explore(replay={:?})", report.schedule));
+            (report.lines(test), format!("@explore(replay=\"{}{ending}\")", report.schedule));
         if report.verdict == Verdict::Failed {
             lines.push(format!("  replay: {replay}"));
         }

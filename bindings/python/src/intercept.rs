@@ -17,12 +17,24 @@ use pyo3::types::{PyTuple, PyType};
 use crate::call::lock;
 
 /// The changed entries. The function at index N of [`STAND_INS`] serves the Nth.
+///
+/// A slot stays for good. A clock library that has changed its entry too may put our function back at any time.
 static SLOTS: Mutex<Vec<Slot>> = Mutex::new(Vec::new());
 
 struct Slot {
     entry: *mut PyMethodDef,
     original: PyMethodDefPointer,
-    handler: Py<PyAny>,
+    stand_in: PyMethodDefPointer,
+    handler: Option<Py<PyAny>>,
+    /// True if a library had replaced the stand-in when the last test ended. It may still call it.
+    is_covered: bool,
+}
+
+impl Slot {
+    fn holds(&self, function: PyMethodDefPointer) -> bool {
+        // SAFETY: the entry is static.
+        unsafe { (*self.entry).ml_meth.as_ptr() == function.as_ptr() }
+    }
 }
 
 // SAFETY: the tables are static, and only a thread with the GIL touches them.
@@ -35,15 +47,21 @@ const STAND_INS: [(ffi::PyCFunction, ffi::PyCFunctionFastWithKeywords); 16] =
     stand_ins!(0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15);
 
 /// Restores all functions, and then intercepts those of the list: a module or class, a name and a handler each.
+/// Each list must name the same functions, or none.
 ///
 /// A handler gets the module or class, and the values of the arguments, which some functions pack
 /// into a tuple. If it returns `NotImplemented`, the original function runs.
 #[pyfunction]
 pub fn intercept(functions: Vec<(Bound<'_, PyAny>, String, Py<PyAny>)>) -> PyResult<()> {
-    let earlier = std::mem::take(&mut *lock(&SLOTS));
-    for slot in &earlier {
-        // SAFETY: the entry gets back its own function.
-        unsafe { (*slot.entry).ml_meth = slot.original };
+    let mut earlier = Vec::new();
+    for slot in lock(&SLOTS).iter_mut() {
+        let Some(handler) = slot.handler.take() else { continue };
+        earlier.push(handler);
+        slot.is_covered = !slot.holds(slot.stand_in);
+        if !slot.is_covered {
+            // SAFETY: the entry gets back its own function.
+            unsafe { (*slot.entry).ml_meth = slot.original };
+        }
     }
     for (index, (owner, name, handler)) in functions.into_iter().enumerate() {
         let unknown =
@@ -61,11 +79,24 @@ pub fn intercept(functions: Vec<(Bound<'_, PyAny>, String, Py<PyAny>)>) -> PyRes
                 }
                 _ => return Err(unknown()),
             };
-            let original = std::mem::replace(&mut (*entry).ml_meth, stand_in);
-            lock(&SLOTS).push(Slot { entry, original, handler });
+            let (mut slots, original) = (lock(&SLOTS), (*entry).ml_meth);
+            if index == slots.len() {
+                slots.push(Slot { entry, original, stand_in, handler: None, is_covered: false });
+            }
+            let slot = &mut slots[index];
+            slot.handler = Some(handler);
+            // In front of a library that calls it, the stand-in would call itself.
+            if !slot.holds(stand_in) && (!slot.is_covered || slot.holds(slot.original)) {
+                (slot.original, (*entry).ml_meth) = (original, stand_in);
+            }
         }
     }
     Ok(())
+}
+
+/// Returns true if a library has replaced one of the intercepted functions.
+pub fn is_displaced() -> bool {
+    lock(&SLOTS).iter().any(|slot| slot.handler.is_some() && !slot.holds(slot.stand_in))
 }
 
 fn find(owner: &Bound<'_, PyAny>, name: &str) -> Option<*mut PyMethodDef> {
@@ -95,7 +126,7 @@ unsafe fn ask(
     Python::attach(|py| {
         let (handler, original) = {
             let slot = &lock(&SLOTS)[index];
-            (slot.handler.clone_ref(py), slot.original)
+            (slot.handler.as_ref().ok_or(slot.original)?.clone_ref(py), slot.original)
         };
         // SAFETY: the interpreter has lent these objects for the call.
         let arguments = Vec::from_iter(

@@ -1,6 +1,7 @@
 """`explore` with the habits of Python programs, and on the examples of the manual."""
 # mypy: ignore-errors
 
+import bdb
 import datetime
 import logging
 import os
@@ -124,6 +125,116 @@ def test_actors_share_a_folder_however_they_spell_it_but_no_random_numbers():
         assert next(plimsoll.open_folder("data").store("ids").items()).value == 2
 
     collide()
+
+
+def test_two_names_for_the_same_data_share_it_or_are_an_error():
+    def count(*stores):
+        @explore(faults=0)
+        def both(t):
+            for store in stores:
+                t.actor("a", store().increment, "n")
+            t.run()
+            assert stores[0]().get("n") == 2
+
+        both()
+
+    def client(host):
+        return lambda: plimsoll.connect(host, secret_file=host).store("shop")
+
+    with pytest.raises(Undecided, match="may mean the same data"):
+        count(client("127.0.0.1"), client("127.0.0.2"))
+    for host in "127.0.0.1", "127.0.0.2":
+        Path(host).write_text("a copy of the secret")
+    count(client("127.0.0.1"), client("127.0.0.2"))
+
+    entry = {"name": "s", "kind": "store.kv.raft", "namespace": "shop"}
+    config = {
+        "version": "1.0",
+        "namespace": "app",
+        "entries": [entry],
+        "cluster": {"enabled": True, "raft": {"data_dir": "data"}},
+    }
+    count(lambda: plimsoll.open(config).store("app:s"), lambda: plimsoll.open_folder("data").store("shop"))
+
+
+def test_data_of_a_fixture_is_reported(db, recwarn):
+    twice(lambda: db.set("k", 1))
+    assert not any("empty stores" in str(it.message) for it in recwarn)
+    db.set("coupon", 5)
+    with pytest.warns(RuntimeWarning, match="has written to 'app:deployments'"):
+        twice(lambda: db.get("coupon"))
+
+
+def test_exception_from_a_fault_ends_only_its_actor(db):
+    def wrapped(kind, **condition):
+        def save():
+            try:
+                db.put("k", 1, **condition)
+            except plimsoll.Error as error:
+                raise kind("not saved") from error
+
+        return save
+
+    twice(wrapped(OSError))
+    for kind, condition in (AssertionError, {}), (OSError, {"if_absent": True}):
+        with pytest.raises(kind, match="not saved"):
+            twice(wrapped(kind, **condition))
+
+
+@pytest.mark.parametrize("is_first", [True, False])
+def test_library_that_reads_the_clock_gets_a_verdict_and_a_replay(db, is_first):
+    mutex, created = threading.Lock(), []
+
+    def count():
+        with mutex:
+            created.append(created or time.time())
+
+    def claim():
+        is_first and count()
+        db.set("owner", os.getpid())
+        count()
+        assert db.get("owner") == os.getpid(), "overwritten"
+
+    with pytest.raises(AssertionError, match="overwritten") as failure:
+        twice(claim)
+    created.clear()
+    with pytest.raises(AssertionError, match="overwritten"):
+        twice(claim, replay=failure.value.__notes__[0].split('"')[-2])
+
+
+def test_clock_library_is_refused_and_leaves_the_real_clock():
+    program = """
+        import plimsoll, pytest, time, time_machine
+        def explored(prepare):
+            plimsoll.explore()(lambda t: (prepare(), t.actor("a", time.time), t.run()))()
+        trip = time_machine.travel(1000, tick=False)
+        for prepare in trip.start, time.time:
+            with pytest.raises(plimsoll.Undecided, match="replaced the clock"):
+                explored(prepare)
+        trip.stop()
+        explored(time.time)
+        with trip:
+            explored(time.time)
+            assert time.time() == 1000
+        assert abs(time.time() - time.clock_gettime(time.CLOCK_REALTIME)) < 60
+    """
+    assert python(program).count("holds") == 2
+
+
+def test_debugger_can_stop_in_a_replay():
+    class Patient(bdb.Bdb):
+        def user_line(self, frame):
+            time.sleep(5)
+            self.set_continue()
+
+        user_opcode = user_line
+
+    def work():
+        Patient().set_trace()
+        raise KeyError
+
+    with pytest.raises(KeyError):
+        twice(work, replay="0.0")
 
 
 def example(page):

@@ -511,9 +511,9 @@ fn is_client_timeout(error: &Error) -> bool {
     }
 }
 
-/// Returns true if an error is temporary, so that a later attempt may succeed.
+/// Returns true if an error is temporary, so that a later attempt may succeed. `explore` injects the same ones.
 pub(super) fn is_temporary(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Unavailable | ErrorKind::RateLimited)
+    plimsoll::fault_errors::contains(error)
 }
 
 /// Returns true if the error's `reason` detail has the given value, such as `compacted`.

@@ -112,6 +112,7 @@ impl Tests {
         let number = |name| fields.raw_get::<f64>(name).map_err(from_lua);
         let without: Vec<String> = fields.raw_get("without").map_err(from_lua)?;
         let options = Options::new(number("faults")?, number("preemptions")?, &without, replay)?;
+        let options = options.with_times(number("latency")?, number("longest_pause")?)?;
         self.explorer.start_test(options, number("seconds")?)?;
         stop_endless_turns(&self.lua, self.explorer.clone()).map_err(from_lua)?;
         let play: Function = self.exports.raw_get("play").map_err(from_lua)?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::core::kv::{Command, CommandResult, QualifiedKey, StateMachine, Write};
+use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Condition, ListQuery, Version};
 use crate::core::types::error::Result;
 
@@ -49,8 +50,8 @@ pub enum Operation {
 pub enum Reply {
     /// The actor may look at the current state of the store.
     Done,
-    /// The actor has to look at this state instead.
-    Stale(Box<StateMachine>),
+    /// The actor has to look at this state instead, as of this time.
+    Stale(Box<StateMachine>, UnixMillis),
     Written(Arc<Command>, CommandResult),
     Locked {
         lock: usize,
@@ -67,6 +68,21 @@ pub fn mix(hash: u64, number: u64) -> u64 {
 impl Call {
     pub const fn local(operation: Operation) -> Self {
         Self { operation, store: None, wait_ms: None }
+    }
+
+    /// Returns true if the answer shows whether a key exists.
+    pub(super) fn shows(&self, key: &QualifiedKey) -> bool {
+        match &self.operation {
+            Operation::Read(read) => read == key,
+            Operation::List(query) => {
+                let key = key.key().as_bytes();
+                key.starts_with(&query.prefix) && key > &query.after[..]
+            }
+            Operation::Write(command) => {
+                matches!(command.action.writes(), [Write::Delete { key: deleted, .. }] if deleted == key)
+            }
+            _ => false,
+        }
     }
 
     /// Returns a hash of the operation and its key. It stays the same in a loop that polls.

@@ -10,6 +10,8 @@
 //! | `stores` | the answers, from real state machines |
 //! | `run` | the moves that are possible in one run, and their effects |
 //! | `search` | which move to make: depth first, and small bounds first |
+//! | `walk` | random runs, for a test whose search is long |
+//! | `options` | the bounds of a test, and the text of a replay |
 //! | `story` | a run in words |
 //!
 //! The code of an actor can't be copied, so each run starts from the beginning. There is no
@@ -19,13 +21,16 @@
 //! to report how actors and the body end. An actor may wait for several calls at once.
 
 mod call;
+mod options;
 mod run;
 mod search;
 mod stores;
 mod story;
+mod walk;
 
 pub use call::{Call, Operation, Reply, StoreId};
+pub use options::Options;
 pub use run::{Ending, Run, Ticket};
-pub use search::{Options, Report, Search, Verdict};
-pub use stores::{KEYSPACE, Kind, StoreModel};
+pub use search::{Report, Search, Verdict};
+pub use stores::{KEYSPACE, Kind, StoreModel, is_injected};
 pub use story::Site;

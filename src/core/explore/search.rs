@@ -2,69 +2,29 @@
 //!
 //! 1. The first run happens twice, which reveals a test that does not repeat itself.
 //! 2. Each *pass* tries all runs within some bounds, depth first. The last has the bounds of the test.
+//!    A long search is interrupted by some random runs.
 //! 3. After a failure, further runs seek a shorter one.
 //! 4. The shortest happens again, and is told.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::call::ActorId;
-use super::run::{Bounds, FAULTS, Loops, Move, Run, Stop};
+use super::options::{Options, SCHEDULE_START};
+use super::run::{Bounds, FAULTS, KnownLoops, Loops, Move, Run, Stop};
 use super::story::{self, Line};
-use crate::core::types::error::{Error, Result};
+use super::walk::Walk;
 
+/// The random runs begin after this many others, so a small test has none.
+const RUNS_BEFORE_WALKS: u64 = 1_000;
+const RUNS_BETWEEN_WALKS: u64 = 6_000;
+const WALKS: u64 = 600;
+const SIMPLER_WALKS: u64 = 200;
 const SHORTENING_RUNS_MAX: u64 = 2_000;
 const SHORTENING_STEPS_MAX: u64 = 50_000;
 const UNCAUGHT_ERRORS_MAX: usize = 10;
 const MISFIT: &str = "the schedule does not fit; has the test changed?";
 const NO_BOUNDS: Bounds =
     Bounds { faults: u32::MAX, preemptions: u32::MAX, without: [false; FAULTS.len()] };
-
-/// The options of a test.
-#[derive(Clone)]
-pub struct Options {
-    bounds: Bounds,
-    /// The only run to make: the index of the move at each depth where it is not 0.
-    replay: Option<BTreeMap<usize, usize>>,
-}
-
-impl Options {
-    /// Checks the options as a script gives them. A bound may be infinite.
-    ///
-    /// # Errors
-    /// `INVALID` with the name of the wrong option.
-    pub fn new(
-        faults: f64,
-        preemptions: f64,
-        without: &[String],
-        replay: Option<&str>,
-    ) -> Result<Self> {
-        let count = |name: &str, number: f64| match number >= 0.0 && number.floor() == number {
-            true => Ok(number as u32),
-            false => Err(Error::invalid(format!("{name}: {number} is no count; set 0 or more"))),
-        };
-        if let Some(name) = without.iter().find(|name| !FAULTS.contains(&name.as_str())) {
-            return Err(Error::invalid(format!(
-                "without: {name:?} is no fault; they are {}",
-                FAULTS.join(", ")
-            )));
-        }
-        let without = FAULTS.map(|fault| without.iter().any(|name| name == fault));
-        let turn =
-            |text: &str| text.split_once('.').and_then(|(a, b)| a.parse().ok().zip(b.parse().ok()));
-        let parse = |text: &str| {
-            let turns: Option<_> = text.trim().split('-').map(turn).collect();
-            turns.ok_or_else(|| {
-                Error::invalid(format!("replay: {text:?} is no schedule; copy that of a failure"))
-            })
-        };
-        let bounds = Bounds {
-            faults: count("faults", faults)?,
-            preemptions: count("preemptions", preemptions)?,
-            without,
-        };
-        Ok(Self { bounds, replay: replay.map(parse).transpose()? })
-    }
-}
 
 /// The result of a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,8 +76,13 @@ pub struct Search {
     /// The moves of the current run. It follows the previous run up to the last node.
     path: Vec<Node>,
     depth: usize,
-    /// For each call whose loop gives up, its number of tries: as this pass assumes, and as seen so far.
-    tries: BTreeMap<u64, u32>,
+    /// True if the path does not come from the previous run.
+    has_jumped: bool,
+    /// During random runs, the path on which the pass goes on.
+    saved_path: Option<Vec<Node>>,
+    walk: Walk,
+    loops: KnownLoops,
+    /// The tries of loops as seen so far, which the next pass assumes.
     seen_tries: BTreeMap<u64, u32>,
     runs: u64,
     tally: Tally,
@@ -128,8 +93,8 @@ enum Stage {
     /// Has the fingerprint of the first run, and whether that has failed.
     Again(u64, bool),
     Searching,
-    /// Has the shortest failure, with its length and preemptions.
-    Shortening(Vec<Move>, (u64, u32)),
+    /// Has the shortest failure, with its size.
+    Shortening(Vec<Move>, (u32, u64, u32)),
     /// Has the moves to make, and the schedule so far.
     Telling(Vec<Move>, Vec<String>),
 }
@@ -146,6 +111,7 @@ struct Tally {
     runs: u64,
     steps: u64,
     faults: [u64; FAULTS.len()],
+    is_timed: bool,
     cut_loops: BTreeSet<u64>,
     uncaught: BTreeSet<String>,
 }
@@ -160,8 +126,9 @@ impl Search {
         });
         let is_replay = options.replay.is_some();
         run.sites.clear();
+        run.rules = options.rules;
         run.restart(is_replay);
-        let (complete, path, depth, tries, seen_tries, tally) = Default::default();
+        let (complete, path, depth, walk, loops, seen_tries, tally) = Default::default();
         let stage = if is_replay { Stage::Telling(Vec::new(), Vec::new()) } else { Stage::First };
         Self {
             options,
@@ -170,7 +137,10 @@ impl Search {
             complete,
             path,
             depth,
-            tries,
+            has_jumped: false,
+            saved_path: None,
+            walk,
+            loops,
             seen_tries,
             runs: 0,
             tally,
@@ -182,6 +152,12 @@ impl Search {
         while run.stop.is_none() {
             if let Some(actor) = run.start_next_actor() {
                 return Some(actor);
+            }
+            if !run.is_told() && self.depth == self.path.len() && run.probes(&self.loops) {
+                match run.continue_probe() {
+                    Some(actor) => return Some(actor),
+                    None => break,
+                }
             }
             let Some(next) = (if run.is_told() { self.retrace(run) } else { self.choose(run) })
             else {
@@ -199,7 +175,7 @@ impl Search {
 
     /// Returns true while the run makes the moves of the previous one.
     pub fn is_following(&self) -> bool {
-        matches!(self.stage, Stage::Searching) && self.depth < self.path.len()
+        matches!(self.stage, Stage::Searching) && !self.has_jumped && self.depth < self.path.len()
     }
 
     fn choose(&mut self, run: &mut Run) -> Option<Move> {
@@ -210,16 +186,20 @@ impl Search {
             }
             return Some(node.moves[node.chosen]);
         }
-        let moves = run.moves(*self.passes.last()?, Loops::Cut(&self.tries));
-        let first = *moves.first()?;
-        self.path.push(Node { moves, chosen: 0, fingerprint: run.fingerprint });
-        Some(first)
+        let is_random = self.saved_path.is_some();
+        let bounds = if is_random { self.options.bounds } else { *self.passes.last()? };
+        let moves = run.moves(bounds, Loops::Cut(&self.loops));
+        moves.first()?;
+        let chosen = if is_random { self.walk.choose(run, &moves) } else { 0 };
+        let next = moves[chosen];
+        self.path.push(Node { moves, chosen, fingerprint: run.fingerprint });
+        Some(next)
     }
 
     /// Chooses a move of a run that is told. A schedule counts all moves, so it needs no bounds.
     fn retrace(&mut self, run: &mut Run) -> Option<Move> {
         let Stage::Telling(wanted, schedule) = &mut self.stage else { return None };
-        let moves = [Loops::Cut(&BTreeMap::new()), Loops::Uncut]
+        let moves = [Loops::Cut(&KnownLoops::default()), Loops::Uncut]
             .map(|it| run.moves(NO_BOUNDS, it))
             .concat();
         moves.first()?;
@@ -246,6 +226,12 @@ impl Search {
         is_time_up: bool,
     ) -> Option<Report> {
         run.end_body(failure);
+        self.has_jumped = false;
+        if run.end_probe(&mut self.loops) {
+            self.depth = 0;
+            run.restart(false);
+            return None;
+        }
         let outcome = (run.fingerprint, run.stop.is_some());
         let has_repeated = match self.stage {
             Stage::Again(fingerprint, has_failed) => outcome == (fingerprint, has_failed),
@@ -274,13 +260,12 @@ impl Search {
             Stage::Shortening(..) => self.shorten(run, is_time_up),
             Stage::Again(..) | Stage::Searching if run.stop.is_some() => {
                 (self.runs, self.tally) = (self.runs + 1, Tally::default());
-                self.stage = Stage::Shortening(Vec::new(), (u64::MAX, 0));
+                self.stage = Stage::Shortening(Vec::new(), (u32::MAX, 0, 0));
                 self.shorten(run, is_time_up);
             }
             Stage::Again(..) | Stage::Searching => {
                 self.stage = Stage::Searching;
-                self.count(run);
-                if !self.backtrack() && !self.start_next_pass() {
+                if !self.turn_to_next_run(run) {
                     return Some(Report {
                         runs: self.tally.runs,
                         ..self.report(Verdict::Holds, self.tried(run))
@@ -295,8 +280,32 @@ impl Search {
         None
     }
 
+    /// Goes on after a run that has passed. Returns false if it was the last.
+    fn turn_to_next_run(&mut self, run: &Run) -> bool {
+        self.runs += 1;
+        match self.saved_path.take() {
+            Some(path) => (self.path, self.has_jumped) = (path, true),
+            None => {
+                self.count(run);
+                if !self.backtrack() && !self.start_next_pass() {
+                    return false;
+                }
+            }
+        }
+        if self
+            .runs
+            .checked_sub(RUNS_BEFORE_WALKS)
+            .is_some_and(|it| it % RUNS_BETWEEN_WALKS < WALKS)
+        {
+            self.saved_path = Some(std::mem::take(&mut self.path));
+            self.walk.begin(run.length);
+        }
+        true
+    }
+
     fn count(&mut self, run: &Run) {
-        (self.runs, self.tally.runs) = (self.runs + 1, self.tally.runs + 1);
+        self.tally.runs += 1;
+        self.tally.is_timed |= run.is_timed;
         self.tally
             .faults
             .iter_mut()
@@ -323,30 +332,36 @@ impl Search {
         let Some(bounds) = self.passes.pop() else { return false };
         if self.passes.is_empty() {
             // The last pass is repeated once if it has found the last try of another loop.
-            if self.tries == self.seen_tries || self.complete.contains(&bounds) {
+            if self.loops.tries == self.seen_tries || self.complete.contains(&bounds) {
                 return false;
             }
             self.passes.push(bounds);
         }
         self.complete.push(bounds);
-        self.tries.clone_from(&self.seen_tries);
+        self.loops.tries.clone_from(&self.seen_tries);
         self.tally = Tally::default();
         true
     }
 
     fn shorten(&mut self, run: &Run, is_time_up: bool) {
         (self.tally.runs, self.tally.steps) = (self.tally.runs + 1, self.tally.steps + run.steps);
-        let size = (run.length, run.preemptions);
+        // A pass has as few faults as it can, but a random run may have needless ones.
+        let is_random = self.saved_path.is_some();
+        let faults = if is_random { run.faults.iter().sum() } else { 0 };
+        let size = (faults, run.length, run.preemptions);
         if run.stop.is_some() && matches!(self.stage, Stage::Shortening(_, best) if size < best) {
             self.stage =
                 Stage::Shortening(self.path.iter().map(|it| it.moves[it.chosen]).collect(), size);
         }
-        let is_spent =
-            self.tally.runs >= SHORTENING_RUNS_MAX || self.tally.steps >= SHORTENING_STEPS_MAX;
-        if (is_spent || is_time_up || !self.backtrack())
-            && let Stage::Shortening(moves, _) = &mut self.stage
-        {
+        let runs_max = if is_random { SIMPLER_WALKS } else { SHORTENING_RUNS_MAX };
+        let is_spent = self.tally.runs >= runs_max || self.tally.steps >= SHORTENING_STEPS_MAX;
+        let is_over = is_spent || is_time_up || !is_random && !self.backtrack();
+        let Stage::Shortening(moves, _) = &mut self.stage else { return };
+        if is_over {
             self.stage = Stage::Telling(std::mem::take(moves), Vec::new());
+        } else if is_random {
+            self.walk.simplify(moves);
+            self.path.clear();
         }
     }
 
@@ -358,7 +373,8 @@ impl Search {
                 "this run passes; leave out the replay to try all".to_owned(),
             ),
         };
-        let schedule = if schedule.is_empty() { "0.0".to_owned() } else { schedule.join("-") };
+        let turns = if schedule.is_empty() { "0.0".to_owned() } else { schedule.join("-") };
+        let schedule = if run.rules.is_old { turns } else { format!("{SCHEDULE_START}{turns}") };
         Report { schedule, story: run.story.take().unwrap_or_default(), ..report }
     }
 
@@ -385,8 +401,11 @@ impl Search {
         let loops = BTreeSet::<&String>::from_iter(loops)
             .into_iter()
             .map(|line| format!("\ncut: the loop at {line}"));
+        let has_times = self.tally.is_timed || run.rules.pause_ms_max.is_some();
+        let times =
+            if has_times { format!("\ntimes: {}", run.rules.in_words()) } else { String::new() };
         format!(
-            "bounds: {}\nfaults tried: {faults}{}",
+            "bounds: {}{times}\nfaults tried: {faults}{}",
             in_words(self.options.bounds),
             String::from_iter(loops.chain(uncaught))
         )

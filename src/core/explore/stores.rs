@@ -19,8 +19,11 @@ use crate::core::types::value::Encoded;
 /// Each store has a machine of its own, so all use the same keyspace.
 pub const KEYSPACE: &str = "explore";
 /// The messages of the errors that faults cause.
-pub const NO_ANSWER: &str = "the store did not answer in time";
-pub const REFUSAL: &str = "the store can't be reached";
+const NO_ANSWER: &str = "the store did not answer in time";
+const REFUSAL: &str = "the store can't be reached";
+const OVERLOAD: &str = "the store has too many calls";
+/// Time that the leader of a Raft store may take to remove an expired entry.
+const EXPIRY_LAG_MS: u64 = 100;
 /// Time at which each run starts: January 2027.
 pub const START: UnixMillis = UnixMillis(1_800_000_000_000);
 
@@ -33,8 +36,11 @@ pub enum Kind {
 }
 
 pub struct StoreModel {
-    /// Stores with the same place share their data.
-    pub place: String,
+    /// Names of the place of its data. Stores that have one in common share their data.
+    pub places: Vec<String>,
+    /// Set if other places may still mean the same data: a text that such stores have in common, and
+    /// the name of the engine.
+    pub likeness: Option<(String, String)>,
     pub id: String,
     pub kind: Kind,
     /// True if the store keeps the namespaces of `KV`.
@@ -51,6 +57,8 @@ pub struct Stores {
     pub changes: u64,
     pub locks: Vec<Lock>,
     pub doubts: Vec<Doubt>,
+    /// For a Raft store, what reads may still see although it has expired.
+    lags: BTreeMap<StoreId, Lag>,
     /// The writes of actors to CRDT stores, in order.
     gossip: Vec<Gossip>,
     /// For an actor and a key, the length of the start of `gossip` that has reached the actor's node.
@@ -78,6 +86,12 @@ pub struct Doubt {
     result: Option<CommandResult>,
 }
 
+struct Lag {
+    before: StateMachine,
+    deadline: UnixMillis,
+    keys: Vec<QualifiedKey>,
+}
+
 struct Gossip {
     store: StoreId,
     key: QualifiedKey,
@@ -91,12 +105,27 @@ impl Stores {
         Self { models: self.models, machines, ..Self::default() }
     }
 
-    pub fn open(&mut self, model: StoreModel) -> StoreId {
-        self.models.iter().position(|it| it.place == model.place).unwrap_or_else(|| {
-            self.machines.push(empty_machine(self.models.len()));
-            self.models.push(model);
-            self.models.len() - 1
-        })
+    /// Returns the open stores that have the data of a model.
+    pub fn find(&self, model: &StoreModel) -> impl Iterator<Item = StoreId> {
+        let has_place =
+            |it: &StoreModel| it.places.iter().any(|place| model.places.contains(place));
+        (0..self.models.len()).filter(move |store| has_place(&self.models[*store]))
+    }
+
+    /// Returns the store for a model, and false if it may have the data of another one.
+    pub fn open(&mut self, model: StoreModel) -> (StoreId, bool) {
+        if let [store, ref others @ ..] = Vec::from_iter(self.find(&model))[..] {
+            let places = &mut self.models[store].places;
+            places.retain(|place| !model.places.contains(place));
+            places.extend(model.places);
+            return (store, others.is_empty());
+        }
+        let mut pairs =
+            self.models.iter().filter_map(|it| it.likeness.as_ref().zip(model.likeness.as_ref()));
+        let is_certain = !pairs.any(|(old, new)| old.0 == new.0 && old.1 != new.1);
+        self.machines.push(empty_machine(self.models.len()));
+        self.models.push(model);
+        (self.models.len() - 1, is_certain)
     }
 
     pub const fn now(&self) -> UnixMillis {
@@ -121,13 +150,26 @@ impl Stores {
     pub fn advance_to(&mut self, elapsed_ms: u64) -> Vec<(StoreId, QualifiedKey)> {
         self.elapsed_ms = elapsed_ms;
         let (now, mut expired) = (self.now(), Vec::new());
+        let is_recent = |deadline: UnixMillis| now <= deadline.after(EXPIRY_LAG_MS);
+        self.lags.retain(|_, lag| is_recent(lag.deadline));
         for (store, machine) in self.machines.iter_mut().enumerate() {
             while let Some(deadline) = machine.next_deadline().filter(|deadline| *deadline <= now)
+                && let before = (self.models[store].kind == Kind::Raft && is_recent(deadline))
+                    .then(|| machine.clone())
                 && let Some(change) =
                     machine.apply(0, deadline, &Command::new(Action::Advance)).change
             {
                 self.changes += 1;
-                expired.extend(change.events.iter().map(|event| (store, event.key.clone())));
+                let keys = || change.events.iter().map(|event| event.key.clone());
+                expired.extend(keys().map(|key| (store, key)));
+                if let Some(before) = before {
+                    let lag = self.lags.entry(store).or_insert(Lag {
+                        before,
+                        deadline,
+                        keys: Vec::new(),
+                    });
+                    lag.keys.extend(keys());
+                }
             }
         }
         expired
@@ -153,6 +195,12 @@ impl Stores {
 
     pub fn execute(&mut self, actor: ActorId, call: &Call) -> Answer {
         let Some(store) = call.store else { return Ok(Reply::Done) };
+        // Once anybody has seen an expiry, it has happened for all.
+        if self.may_miss_expiry(call)
+            || matches!(call.operation, Operation::Watch(_) | Operation::Next(..))
+        {
+            self.lags.remove(&store);
+        }
         match &call.operation {
             Operation::Read(_) | Operation::List(_) => self.hear(actor, call, None),
             Operation::Write(command) => {
@@ -186,6 +234,7 @@ impl Stores {
 
     fn apply(&mut self, actor: ActorId, store: StoreId, command: &Command) -> CommandResult {
         let (now, machine) = (self.now(), &mut self.machines[store]);
+        self.lags.remove(&store);
         if self.models[store].kind == Kind::Crdt && actor != BODY {
             for key in command.action.writes().iter().map(Write::key) {
                 self.gossip.push(Gossip { store, key: key.clone(), before: machine.stored(key) });
@@ -198,7 +247,7 @@ impl Stores {
     }
 
     /// Puts the write of a call in doubt. Returns its number, and the error for its actor.
-    pub fn put_in_doubt(&mut self, actor: ActorId, call: &Call) -> (usize, Error) {
+    pub fn put_in_doubt(&mut self, actor: ActorId, call: &Call, kind: ErrorKind) -> (usize, Error) {
         let doubt = match (&call.operation, call.store) {
             (Operation::Resolve(doubt), _) => *doubt,
             (Operation::Write(command), Some(store)) => {
@@ -208,7 +257,7 @@ impl Stores {
             }
             _ => unreachable!("only a write can be in doubt"),
         };
-        let error = Error::timeout(NO_ANSWER).with_outcome(Outcome::Unknown);
+        let error = injected(kind).with_outcome(Outcome::Unknown);
         let can_resolve = self.models[self.doubts[doubt].store].kind == Kind::Raft;
         (doubt, if can_resolve { error.with_detail("operation", doubt.to_string()) } else { error })
     }
@@ -226,30 +275,42 @@ impl Stores {
         Reply::Written(command, result)
     }
 
-    /// Returns the numbers of the writes that a read can miss, because they may not have reached its node.
+    /// Returns the numbers of the writes that a read or a delete can miss, because they may not have reached its node.
     pub fn unheard(&self, actor: ActorId, call: &Call) -> impl Iterator<Item = usize> {
         (0..self.gossip.len()).filter(move |number| {
             let Gossip { store, key, .. } = &self.gossip[*number];
-            let is_read = match &call.operation {
-                Operation::Read(read) => read == key,
-                Operation::List(query) => {
-                    let key = key.key().as_bytes();
-                    key.starts_with(&query.prefix) && key > &query.after[..]
-                }
-                _ => false,
-            };
             let heard = || self.heard.get(&(actor, *store, key.clone())).copied().unwrap_or(0);
-            is_read && call.store == Some(*store) && *number >= heard()
+            call.shows(key) && call.store == Some(*store) && *number >= heard()
         })
     }
 
-    /// Answers a read as if one write, and the later ones of its key, had not arrived.
+    /// Answers a read or a delete as if one write, and the later ones of its key, had not arrived.
     pub fn read_without(&mut self, actor: ActorId, call: &Call, missed: usize) -> Reply {
         self.hear(actor, call, Some(missed));
         let Gossip { store, key, before } = &self.gossip[missed];
+        if let Operation::Write(command) = &call.operation {
+            let has_key = before.as_ref().is_some_and(|record| record.is_live(self.now()));
+            self.apply(actor, *store, command);
+            return Reply::Written(
+                Arc::clone(command),
+                CommandResult::Written(WriteResult::Deleted(has_key)),
+            );
+        }
         let mut replica = self.machines[*store].clone();
         replica.imitate(key, before.as_deref());
-        Reply::Stale(Box::new(replica))
+        Reply::Stale(Box::new(replica), self.now())
+    }
+
+    /// Returns true if a read can find an entry that has just expired.
+    pub fn may_miss_expiry(&self, call: &Call) -> bool {
+        let lag = call.store.and_then(|store| self.lags.get(&store));
+        !matches!(call.operation, Operation::Write(_))
+            && lag.is_some_and(|lag| lag.keys.iter().any(|key| call.shows(key)))
+    }
+
+    pub fn read_before_expiry(&self, call: &Call) -> Reply {
+        let Lag { before, deadline, .. } = &self.lags[&call.store.expect("a read has a store")];
+        Reply::Stale(Box::new(before.clone()), UnixMillis(deadline.0 - 1))
     }
 
     /// Records what a read has seen, because a node never goes back.
@@ -339,6 +400,22 @@ impl Stores {
             }
         }
     }
+}
+
+/// Returns the error of a fault.
+pub fn injected(kind: ErrorKind) -> Error {
+    let message = match kind {
+        ErrorKind::Timeout => NO_ANSWER,
+        ErrorKind::RateLimited => OVERLOAD,
+        _ => REFUSAL,
+    };
+    Error::new(kind, message)
+}
+
+/// Returns true if a text has the message of such an error.
+#[must_use]
+pub fn is_injected(text: &str) -> bool {
+    [NO_ANSWER, REFUSAL, OVERLOAD].iter().any(|message| text.contains(message))
 }
 
 fn empty_machine(store: StoreId) -> StateMachine {

@@ -101,11 +101,10 @@ impl Teller<'_> {
 
     /// Returns the answer with an arrow, or nothing for a plain success.
     pub fn answer(&self, call: &Call, method: &str, answer: &Answer) -> String {
-        let machine = match answer {
-            Ok(Reply::Stale(replica)) => Some(&**replica),
-            _ => self.store.map(|store| self.stores.machine(store)),
+        let (machine, now) = match answer {
+            Ok(Reply::Stale(replica, time)) => (Some(&**replica), *time),
+            _ => (self.store.map(|store| self.stores.machine(store)), self.stores.now()),
         };
-        let now = self.stores.now();
         let text = match (&call.operation, answer, machine) {
             (_, Err(error), _) => error.kind().as_str().to_owned(),
             (_, Ok(Reply::Written(_, CommandResult::Refused(it))), _) => {

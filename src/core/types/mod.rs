@@ -8,6 +8,8 @@ pub mod clock;
 pub mod codec;
 pub mod entry;
 pub mod error;
+#[doc(hidden)]
+pub mod fault_errors;
 #[cfg(feature = "store")]
 pub(crate) mod footprint;
 pub mod hlc;

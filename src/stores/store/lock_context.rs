@@ -53,6 +53,14 @@ impl LockContext {
         None
     }
 
+    /// Tells an explored store that the engine handles the errors of the next call.
+    pub(super) fn announce_retries(&self) {
+        #[cfg(feature = "explore")]
+        if let Some(store) = &self.explored {
+            store.explorer.with_run(|run| run.is_next_call_retried = true);
+        }
+    }
+
     pub(super) fn lines(&self, store_id: &str) -> Arc<Lines> {
         let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(lines.entry(store_id.to_owned()).or_default())

@@ -205,6 +205,7 @@ impl Update {
     pub async fn read(&self) -> Result<Read<Option<Entry>>> {
         loop {
             self.progress().attempt_start = self.deadline.map(|_| Instant::now());
+            self.announce_retries();
             let result = self.store.read(self.key.as_str()).await;
             trace("reads", result.as_ref().map(|it| it.found.as_ref()));
             match result {
@@ -229,6 +230,7 @@ impl Update {
         let options = options
             .ok_or_else(|| unwritten(Error::invalid("an update reads before each write")))?;
         let plain = (*shape != Shape::Implied).then(|| value.clone());
+        self.announce_retries();
         let mut result = self.store.put_shaped(self.key.as_str(), value, shape, options).await;
         // An emptied list has a shape, which a store of the program's own may not know.
         if let (Some(value), Err(error)) = (plain, &result)
@@ -251,6 +253,7 @@ impl Update {
                 Next::StayInDoubt => return Err(in_doubt.unwrap_or(error)),
                 Next::StartOverLater | Next::Resolve | Next::Fail => return Err(error),
             }
+            self.announce_retries();
             result =
                 self.store.resolve(in_doubt.insert(error)).await.and_then(
                     |resolved| match resolved {
@@ -270,6 +273,12 @@ impl Update {
     /// Lets the next update of the key start, as dropping this one does.
     pub fn end(&self) {
         self.progress().turn = None;
+    }
+
+    fn announce_retries(&self) {
+        if self.store.lock_context.virtual_time() < self.virtual_deadline {
+            self.store.lock_context.announce_retries();
+        }
     }
 
     /// Counts a failure and pauses. Returns false instead if the time is up, or the engine closes.

@@ -119,7 +119,7 @@ class Store:
 
     def set(self, key: str, value: Any, ttl: Seconds | None = None) -> None:
         """Writes a value. Without `ttl`, the key becomes permanent."""
-        self._store.current().put(key, value, ttl, False, None, False).wait()
+        self._store.for_write().put(key, value, ttl, False, None, False).wait()
 
     def put(
         self, key: str, value: Any, ttl: Seconds | None = None, *, if_absent: bool = False, if_version: str | None = None
@@ -129,7 +129,7 @@ class Store:
         `if_version=None` is no condition: for a key that was absent, pass `if_absent=True`. Without `ttl`, the key
         becomes permanent.
         """
-        return self._store.current().put(key, value, ttl, if_absent, if_version, True).wait()
+        return self._store.for_write().put(key, value, ttl, if_absent, if_version, True).wait()
 
     def delete(self, key: str, *, if_version: str | None = None) -> bool:
         """Deletes a key, and returns whether it was present. A failed condition raises Conflict or NotFound.
@@ -140,7 +140,7 @@ class Store:
 
     def transact(self, operations: Iterable[plimsoll.Put | plimsoll.Delete | plimsoll.Check]) -> builtins.list[Any]:
         """Applies all operations or none, and returns their results. `details["index"]` of an error counts from 1."""
-        return self._store.current().transact(plimsoll._import_types().steps(operations)).wait()
+        return self._store.for_write().transact(plimsoll._import_types().steps(operations)).wait()
 
     def update(
         self,
@@ -158,7 +158,7 @@ class Store:
         The entry keeps its deadline, unless there is a `ttl`; `initial_ttl` sets that of a new entry. `timeout`
         (default: 30) limits the wait for other updates, and the retries.
         """
-        with closing(self._store.current().update(key, default, [ttl, initial_ttl, timeout]).wait()) as update:
+        with closing(self._store.for_write().update(key, default, [ttl, initial_ttl, timeout]).wait()) as update:
             while True:
                 if (written := update.write(change(update.read().wait())).wait()) is not None:
                     return written
@@ -173,7 +173,7 @@ class Store:
         timeout: Seconds | None = None,
     ) -> int:
         """Adds to an integer like `update`, and returns the sum. An absent key counts as 0."""
-        return self._store.current().increment(key, by, [ttl, initial_ttl, timeout]).wait()
+        return self._store.for_write().increment(key, by, [ttl, initial_ttl, timeout]).wait()
 
     def items(self, prefix: str = "") -> Iterator[plimsoll.Entry]:
         """Returns all entries whose keys start with `prefix`, in order. It reads a page at a time."""
@@ -188,7 +188,7 @@ class Store:
 
     def set_many(self, items: Pairs, ttl: Seconds | None = None) -> None:
         """Writes any number of values. Only a batch of up to 128 keys and 1 MiB is atomic, given transactions."""
-        self._store.current().set_many(pair_list(items), ttl).wait()
+        self._store.for_write().set_many(pair_list(items), ttl).wait()
 
     def delete_many(self, keys: Iterable[str]) -> int:
         """Deletes any number of keys in such batches, and returns how many were present."""
@@ -210,7 +210,7 @@ class Store:
         The lock counts as held for `ttl` (default: 30) after each renewal. After `wait` (default: no limit), the call
         raises AlreadyExists. A client passes `clock_bound` if that of the cluster is greater than its own.
         """
-        return Lock(self._store.current().lock(key, ttl, wait, clock_bound).wait(), self._store.engine, key)
+        return Lock(self._store.for_write().lock(key, ttl, wait, clock_bound).wait(), self._store.engine, key)
 
 
 class Watch(BaseWatch):

@@ -8,11 +8,13 @@ import ctypes
 import functools
 import gc
 import inspect
+import math
 import os
 import random
 import sys
 import threading
 import time
+import warnings
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
 from types import FrameType
@@ -22,6 +24,7 @@ from unittest.mock import patch
 from . import _native, _process, _virtual
 from ._arguments import Path, Source
 from ._errors import Error, Invalid
+from ._looks import Look, Looks
 
 _PACKAGE = os.path.dirname(__file__) + os.sep
 _LIBRARY = os.path.dirname(os.__file__) + os.sep
@@ -29,6 +32,7 @@ _LIBRARY = os.path.dirname(os.__file__) + os.sep
 _BLOCKED_SECONDS, _ENDLESS_SECONDS = 2, 20
 # Calls that an actor may still try in its `finally` blocks when the run is over.
 _LATE_CALLS_MAX = 100
+_REPLAYS_MAX = 5
 _start_thread, _seed = threading.Thread.start, random.Random.seed
 
 
@@ -51,6 +55,7 @@ class Actor:
     def __init__(self, name: str, number: int, thread: threading.Thread) -> None:
         self.name, self._number, self._thread, self._late_calls = name, number, thread, 0
         self._random = random.Random(number).getstate()
+        self._look: Look | None = None
         self._baton = threading.Lock()
         self._baton.acquire()
 
@@ -61,8 +66,8 @@ class Actor:
 class Run:
     """The argument `t` of an explored test."""
 
-    def __init__(self, native: _native.Explorer) -> None:
-        self._native = native
+    def __init__(self, native: _native.Explorer, looks: Looks) -> None:
+        self._native, self._looks = native, looks
         self._current = Actor("test", 0, threading.current_thread())
         self._actors = [self._current]
         self._turns, self._is_over = 0, False
@@ -89,9 +94,14 @@ class Run:
         seen, idle_seconds = (-1, 0.0), 0
         while not self._actors[0]._baton.acquire(timeout=_BLOCKED_SECONDS):
             before, seen = seen, (self._turns, _processor_seconds(self._current._thread))
-            idle_seconds = idle_seconds + _BLOCKED_SECONDS if seen[0] == before[0] else 0
+            frame = sys._current_frames().get(self._current._thread.ident or 0)
+            if _virtual.is_debugged(frame):
+                seen = (-1, 0.0)
+            idle_seconds = idle_seconds + _BLOCKED_SECONDS if seen[0] == before[0] >= 0 else 0
             if idle_seconds and (seen[1] - before[1] < 0.005 or idle_seconds >= _ENDLESS_SECONDS):
-                line, _ = _site(sys._current_frames().get(self._current._thread.ident or 0))
+                line, _ = _site(frame)
+                if frame:
+                    self._looks.blame_for_block(frame, [it._look for it in self._actors if it._look])
                 self._reject(
                     f"{self._current.name} blocks outside the store, at {line}\n"
                     "actors are processes: they share no threading.Lock, and wait for a variable only with t.step()"
@@ -135,7 +145,10 @@ class Run:
             actor.result.close()
             self._native.reject(f"the function of {actor.name} is async or a generator, so it has not run")
         actor.state = "done" if error is None else "failed"
-        self._native.end_actor(_explain(error), isinstance(error, Error) and not isinstance(error, Invalid))
+        if cause := _injected_cause(error):
+            self._native.end_actor(f"{_explain(error)}, from {type(cause).__name__}: {cause}", True)
+        else:
+            self._native.end_actor(_explain(error), isinstance(error, Error) and not isinstance(error, Invalid))
         if self._native.problem():
             self._error = self._error or error
         self._pass_baton()
@@ -143,6 +156,16 @@ class Run:
     def _caller(self) -> Actor | None:
         ident = threading.get_ident()
         return next((it for it in self._actors if it._thread.ident == ident and (not it.state or it.state == "crashed")), None)
+
+    def _look_at_clock(self) -> None:
+        __tracebackhide__ = True
+        frame, actor = sys._getframe(), self._current
+        while frame.f_back and frame.f_code.co_filename.startswith(_PACKAGE):
+            frame = frame.f_back
+        if (look := Look.at(frame)).place not in self._looks.plain:
+            actor._look = look
+            self._native.step(None).wait()
+            actor._look = None
 
     def _finish(self, call: "_native.Call[Any]") -> Any:
         """Waits for any call of the package."""
@@ -159,7 +182,9 @@ class Run:
             self._reject(f"{what}, at {_site(sys._getframe())[0]}")
 
         while not (result := call.attempt()):
-            if self._native.locate(_hash_of_stack(sys._getframe(1))):
+            stack = _hash_of_stack(sys._getframe(1))
+            self._looks.steps.append(actor._look or stack)
+            if self._native.locate(stack):
                 self._native.name_site(*_site(sys._getframe()))
             if actor._number:
                 self._pass_baton()
@@ -227,6 +252,16 @@ def _explain(error: BaseException | None) -> str | None:
     return f"{line}{type(error).__name__}: {error}".splitlines()[0].removesuffix(": ")
 
 
+def _injected_cause(error: BaseException | None) -> Error | None:
+    """Returns the error of a fault from which an exception was raised. An assertion has failed all the same."""
+    seen = set()
+    while isinstance(error, Exception) and not isinstance(error, AssertionError) and id(error) not in seen:
+        seen.add(id(error))
+        if isinstance(error := error.__cause__, Error) and _native.Explorer.is_injected(str(error)):
+            return error
+    return None
+
+
 def _play(run: Run, body: Callable[[Run], object]) -> BaseException | None:
     """Makes one run, and returns its exception."""
     __tracebackhide__ = True
@@ -242,25 +277,34 @@ def _play(run: Run, body: Callable[[Run], object]) -> BaseException | None:
     return run._error
 
 
-def _search(native: _native.Explorer, name: str, page: Path | None, body: Callable[[Run], object]) -> None:
+def _engine_name(source: Source) -> str:
+    kind, text, path, base = source
+    return repr((kind, text if kind == "text" else "", os.path.realpath(os.path.join(base, path))))
+
+
+def _search(
+    native: _native.Explorer, looks: Looks, name: str, page: Path | None, body: Callable[[Run], object]
+) -> tuple[str, str, BaseException | None]:
+    """Returns the verdict, its text, and the exception of the last run."""
     __tracebackhide__ = True
-    run, numbers = Run(native), random.Random()
+    run, numbers = Run(native, looks), random.Random()
     stores: dict[tuple[Source, str], _native.Store] = {}
 
     def stand_in(engine: _process.ProcessEngine, id: str) -> _native.Store:
         if (key := (engine._source, id)) not in stores:
-            kind, text, path, base = engine._source
-            place = repr((kind, text if kind == "text" else "", os.path.realpath(os.path.join(base, path))))
-            stores[key] = native.store(engine._config or _native.Config(*engine._source), place, id)
+            stores[key] = native.store(engine._config or _native.Config(*engine._source), _engine_name(engine._source), id)
         return stores[key]
 
     def start_thread(thread: threading.Thread) -> None:
-        if run._caller():
+        if run._caller() and not _virtual.is_debugged(sys._getframe()):
             run._reject(f"the test starts a thread, at {_site(sys._getframe())[0]}; make it an actor")
         _start_thread(thread)
 
     def seed(generator: random.Random, a: Any = None, version: int = 2) -> None:
         _seed(generator, numbers.randbytes(32) if a is None and run._caller() else a, version)
+
+    def look() -> None:
+        run._look_at_clock()
 
     with ExitStack() as undo:
         undo.enter_context(patch.object(random.Random, "seed", seed))
@@ -270,10 +314,11 @@ def _search(native: _native.Explorer, name: str, page: Path | None, body: Callab
         undo.callback(_native.intercept, [])
         undo.callback(random.setstate, random.getstate())
         undo.callback(gc.enable if gc.isenabled() else gc.disable)
-        _virtual.take_over(native, numbers, lambda: actor._number if (actor := run._caller()) else None)
+        _virtual.take_over(native, numbers, lambda: actor._number if (actor := run._caller()) else None, look)
         report = None
         while not report:
-            run = Run(native)
+            run = Run(native, looks)
+            looks.begin_run()
             native.take_calls(run._finish)
             random.seed(0)
             numbers.seed("urandom")
@@ -281,9 +326,38 @@ def _search(native: _native.Explorer, name: str, page: Path | None, body: Callab
             gc.disable()
             error = _play(run, body)
             gc.enable()
-            report = native.end_run(_explain(error), name, page)
+            report = native.end_run(_explain(error), name, page, looks.ending())
+    return *report, error
 
-    verdict, text = report[0], "".join(it if it.isprintable() or it == "\n" else repr(it)[1:-1] for it in report[1])
+
+def _decide(
+    start: Callable[[float], _native.Explorer], looks: Looks, name: str, page: Path | None, body: Callable[[Run], object]
+) -> None:
+    """Searches until no look at the clock is in the way. `start` gets the seconds that have passed."""
+    __tracebackhide__ = True
+    started, attempts, is_final = time.monotonic(), 0, False
+    while not is_final:
+        native, plain = start(time.monotonic() - started if attempts else 0), len(looks.plain)
+        verdict, text, error = _search(native, looks, name, page, body)
+        attempts += 1
+        if looks.schedule is not None:
+            # The run that has failed came after the first use of each library.
+            is_final = verdict == "Failed" or not looks.have_changed() or attempts == _REPLAYS_MAX
+        else:
+            if verdict == "Error" and "does not repeat itself" in text:
+                looks.make_plain(looks.first_difference())
+            is_final = len(looks.plain) == plain
+
+    text += "".join(
+        f"\n  no pause: before the look at the clock at {line}"
+        for line in sorted(set(looks.plain.values()))
+        if verdict == "Holds"
+    )
+    text = "".join(it if it.isprintable() or it == "\n" else repr(it)[1:-1] for it in text)
+    if unseen := {id for source, config, id in _process.written.copy() if native.is_open(config, _engine_name(source), id)}:
+        stores = ", ".join(map(repr, sorted(unseen)))
+        problem = f"{name} starts with empty stores, without the data that a fixture or other code has written to {stores}"
+        warnings.warn(f"{problem}; write the data in the test", RuntimeWarning, stacklevel=3)
     if verdict == "Failed" and error:
         vars(error).setdefault("__notes__", []).append(text)
         raise error
@@ -297,6 +371,8 @@ def explore(
     faults: float = 1,
     preemptions: float = 2,
     without: Iterable[str] = (),
+    latency: float = 0.1,
+    longest_pause: float = math.inf,
     seconds: float = 60,
     replay: str | None = None,
     page: Path | None = None,
@@ -305,6 +381,7 @@ def explore(
 
     The test takes a `Run` as its parameter `t`, or else as its first. A failure raises its own exception, with the
     story as a note. `faults` and `preemptions` are limits for one run. After `seconds`, the test raises `Undecided`.
+    `latency` and `longest_pause` are the virtual seconds that a call and a pause can take.
     """
     left_out = [without] if isinstance(without, str) else list(without)
 
@@ -328,7 +405,12 @@ def explore(
                 bound.arguments.update(given, **{parameter: run})
                 body(*bound.args, **bound.kwargs)
 
-            _search(_native.Explorer(faults, preemptions, left_out, seconds, replay), test.__name__, page, call)
+            def start(spent: float) -> _native.Explorer:
+                left = max(seconds - spent, 1e-6) if spent else seconds
+                return _native.Explorer(faults, preemptions, left_out, latency, longest_pause, left, looks.schedule)
+
+            looks = Looks(replay)
+            _decide(start, looks, test.__name__, page, call)
 
         # pytest takes the other parameters for fixtures.
         vars(test)["__signature__"] = others

@@ -11,6 +11,7 @@ import sys
 import threading
 import warnings
 import weakref
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -33,6 +34,8 @@ _closing: "list[tuple[int, _native.Call[object]]]" = []
 stand_in: "Callable[[ProcessEngine, str], _native.Store] | None" = None
 # The threads of explored tests that could not be ended. They must never reach real data.
 stray_threads: set[int] = set()
+# The latest real stores that this process has written to. An explored test warns that it does not see their data.
+written: "deque[tuple[Source, _native.Config, str]]" = deque(maxlen=256)
 
 
 class ProcessEngine:
@@ -103,7 +106,7 @@ class ProcessStore:
         self.id = id
         self._is_async = is_async
         self.native: _native.Store | None = None
-        self._is_in_memory = False
+        self._is_in_memory = self._is_written = False
 
     def __reduce__(self) -> tuple[object, ...]:
         if self._is_in_memory:
@@ -121,6 +124,18 @@ class ProcessStore:
         if self.native is None or self.native.is_inherited() or stray_threads:
             self.native = self.engine.current().store(self.id, self._is_async).wait()
         return self.native
+
+    def for_write(self) -> _native.Store:
+        native = self.current()
+        if not self._is_written:
+            self.note_write()
+        return native
+
+    def note_write(self) -> None:
+        if not self._is_written and not stand_in and self.engine._config:
+            self._is_written = True
+            if (store := (self.engine._source, self.engine._config, self.id)) not in written.copy():
+                written.append(store)
 
 
 class BaseWatch:

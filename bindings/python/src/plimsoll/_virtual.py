@@ -14,14 +14,24 @@ from . import _native
 
 # These time their real waits, or need the real process id.
 _REAL = {"_pytest", "asyncio", "concurrent", "coverage", "multiprocessing", "plimsoll", "queue", "subprocess", "threading"}
+_DEBUGGERS = ("bdb", "pdb", "ipdb", "pudb", "debugpy", "pydevd", "_pydevd_bundle", "_pydevd_sys_monitoring")
 _START_MS = 1_800_000_000_000
 _UPTIME_MS = 1_000_000
 # No real process has a greater id.
 _FIRST_PROCESS_ID = 1 << 23
 
 
+def is_debugged(frame: FrameType | None) -> bool:
+    """Returns whether a debugger has stopped the code of a test. One that has only started the program does not count."""
+    while frame and frame.f_code.co_name not in ("_act", "_play"):
+        if frame.f_globals.get("__name__", "").partition(".")[0] in _DEBUGGERS:
+            return True
+        frame = frame.f_back
+    return False
+
+
 def _needs_reality(frame: FrameType | None) -> bool:
-    if frame and frame.f_globals.get("__name__", "").partition(".")[0] in _REAL:
+    if (frame and frame.f_globals.get("__name__", "").partition(".")[0] in _REAL) or is_debugged(frame):
         return True
     # A line in a log should be no step, and an import happens only in the first run.
     while frame and (module := frame.f_globals.get("__name__")) != "plimsoll._explore":
@@ -31,12 +41,17 @@ def _needs_reality(frame: FrameType | None) -> bool:
     return False
 
 
-def take_over(native: _native.Explorer, numbers: random.Random, process: Callable[[], int | None]) -> None:
-    """Makes the built-in functions virtual for the threads to which `process` gives a number."""
+def take_over(
+    native: _native.Explorer, numbers: random.Random, process: Callable[[], int | None], look: Callable[[], None]
+) -> None:
+    """Makes the built-in functions virtual for the threads to which `process` gives a number.
+
+    `look` precedes each look of an actor at the clock.
+    """
 
     def now_ms() -> int:
         if process():
-            native.step(None).wait()
+            look()
         return native.now_ms()
 
     def uptime_ms() -> int:

@@ -165,6 +165,11 @@ class Store:
     def __repr__(self) -> str:
         return f"<plimsoll.aio.Store {self._store.id!r}>"
 
+    async def _for_write(self) -> _native.Store:
+        native = await self._current()
+        self._store.note_write()
+        return native
+
     async def _current(self) -> _native.Store:
         native = self._store.native
         if native and not native.is_inherited() and not _reopening:
@@ -191,18 +196,18 @@ class Store:
         return await _finish((await self._current()).list(prefix, after, limit))
 
     async def set(self, key: str, value: Any, ttl: Seconds | None = None) -> None:
-        await _finish((await self._current()).put(key, value, ttl, False, None, False))
+        await _finish((await self._for_write()).put(key, value, ttl, False, None, False))
 
     async def put(
         self, key: str, value: Any, ttl: Seconds | None = None, *, if_absent: bool = False, if_version: str | None = None
     ) -> Entry:
-        return await _finish((await self._current()).put(key, value, ttl, if_absent, if_version, True))
+        return await _finish((await self._for_write()).put(key, value, ttl, if_absent, if_version, True))
 
     async def delete(self, key: str, *, if_version: str | None = None) -> bool:
         return await _finish((await self._current()).delete(key, if_version))
 
     async def transact(self, operations: Iterable[Put | Delete | Check]) -> builtins.list[Any]:
-        return await _finish((await self._current()).transact(steps(operations)))
+        return await _finish((await self._for_write()).transact(steps(operations)))
 
     async def update(
         self,
@@ -215,7 +220,7 @@ class Store:
         timeout: Seconds | None = None,
     ) -> Any:
         """Like `plimsoll.Store.update`. `change` may be a coroutine function."""
-        with closing(await _finish((await self._current()).update(key, default, [ttl, initial_ttl, timeout]))) as update:
+        with closing(await _finish((await self._for_write()).update(key, default, [ttl, initial_ttl, timeout]))) as update:
             while True:
                 value = change(await _finish(update.read()))
                 if (written := await _finish(update.write(await value if inspect.isawaitable(value) else value))) is not None:
@@ -230,7 +235,7 @@ class Store:
         initial_ttl: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> int:
-        return await _finish((await self._current()).increment(key, by, [ttl, initial_ttl, timeout]))
+        return await _finish((await self._for_write()).increment(key, by, [ttl, initial_ttl, timeout]))
 
     async def items(self, prefix: str = "") -> AsyncIterator[Entry]:
         page = None
@@ -243,7 +248,7 @@ class Store:
         return await _finish((await self._current()).get_many(key_list(keys)))
 
     async def set_many(self, items: Pairs, ttl: Seconds | None = None) -> None:
-        await _finish((await self._current()).set_many(pair_list(items), ttl))
+        await _finish((await self._for_write()).set_many(pair_list(items), ttl))
 
     async def delete_many(self, keys: Iterable[str]) -> int:
         return await _finish((await self._current()).delete_many(key_list(keys)))
@@ -266,7 +271,7 @@ class Store:
         """Like `plimsoll.Store.lock`. Use it with `await` or `async with`."""
 
         async def lock() -> Lock:
-            return Lock(await _finish((await self._current()).lock(key, ttl, wait, clock_bound)), self._store.engine, key)
+            return Lock(await _finish((await self._for_write()).lock(key, ttl, wait, clock_bound)), self._store.engine, key)
 
         return _Opening(lock())
 

@@ -1,20 +1,27 @@
 //! One run of a test: its actors, and the calls for which they wait. `moves` lets them go on.
 
+mod loops;
 mod moves;
+mod time;
 
 use std::collections::BTreeMap;
 use std::task::{Poll, Waker};
 
 use super::call::{ActorId, Answer, BODY, Call, Operation, mix};
-use super::stores::{NO_ANSWER, REFUSAL, Stores};
+use super::stores::{Stores, is_injected};
 use super::story::{Line, Site, Teller};
-pub use moves::{Bounds, FAULTS, Loops, Move};
+pub use loops::{KnownLoops, Loops};
+use loops::{Probe, Rounds};
+pub use moves::{Bounds, FAULTS, Fate, Move};
+pub use time::Rules;
 
 /// Calls of all actors after which they count as endless.
 const STEPS_MAX: u64 = 10_000;
+/// The calls of a loop that is cut count for this much less.
+const FORCED_STEPS_PER_STEP: u64 = 5;
 const BODY_STEPS_MAX: u64 = 100_000;
 /// A longer wait, of thousands of years, has no end.
-const WAIT_MS_MAX: u64 = 1 << 47;
+pub const WAIT_MS_MAX: u64 = 1 << 47;
 
 /// How the function of an actor has ended.
 #[derive(Debug)]
@@ -49,6 +56,10 @@ pub struct Run {
     /// Differs from that of each earlier run.
     pub number: u64,
     pub stores: Stores,
+    pub(super) rules: Rules,
+    /// True if the engine handles each error of the next call, so that its kind makes no difference.
+    pub is_next_call_retried: bool,
+    probe: Option<Probe>,
     /// The body and the actors.
     actors: Vec<Actor>,
     /// Who has the processor.
@@ -60,13 +71,14 @@ pub struct Run {
     calls: u64,
     body_steps: u64,
     /// True once an actor has used the clock.
-    is_timed: bool,
-    /// The value of `stores.changes` for which the actors' `repeats` count.
+    pub(super) is_timed: bool,
+    /// The value of `stores.changes` for which the actors' `rounds` count.
     counted_changes: u64,
     pub(super) stop: Option<Stop>,
     /// Hash of all calls so far.
     pub(super) fingerprint: u64,
     pub(super) steps: u64,
+    forced_steps: u64,
     /// Number of moves that were not forced.
     pub(super) length: u64,
     pub(super) preemptions: u32,
@@ -99,8 +111,11 @@ struct Actor {
     /// Their place, if the run is told.
     site: Site,
     paused_until_ms: u64,
-    /// How often it has made each call since a store has changed.
-    repeats: BTreeMap<u64, u32>,
+    /// Time since which its call could be answered.
+    ready_ms: u64,
+    /// How often its timer has fired during the call of another actor.
+    early_wakes: u32,
+    rounds: Rounds,
     /// State of its random numbers, which thus don't depend on the order of the actors.
     random: u64,
 }
@@ -111,6 +126,7 @@ struct Wait {
     /// Hash of its operation and key, and once the actor has stopped, of its stack.
     name: u64,
     is_located: bool,
+    is_retried: bool,
     until_ms: Option<u64>,
     waker: Waker,
 }
@@ -122,10 +138,11 @@ impl Run {
 
     /// Begins the next run, with empty stores.
     pub(super) fn restart(&mut self, is_told: bool) {
-        let Self { number, stores, sites, stacks, .. } = std::mem::take(self);
+        let Self { number, stores, rules, sites, stacks, .. } = std::mem::take(self);
         *self = Self {
             number: number + 1,
             stores: stores.emptied(),
+            rules,
             earlier_stacks: stacks,
             sites,
             story: is_told.then(Vec::new),
@@ -211,7 +228,7 @@ impl Run {
             Ending::Done => {}
             Ending::StoreError(message) if has_faults => {
                 self.note(|| format!("ends with {message}"));
-                if ![NO_ANSWER, REFUSAL].iter().any(|fault| message.contains(fault)) {
+                if !is_injected(&message) {
                     self.uncaught.push(message);
                 }
             }
@@ -243,7 +260,9 @@ impl Run {
             call.wait_ms.filter(|ms| *ms < WAIT_MS_MAX).map(|ms| self.stores.elapsed_ms + ms);
         self.is_timed |= self.current != BODY
             && (until_ms.is_some() || matches!(call.operation, Operation::Now));
-        let wait = Wait { call, number, name, is_located: false, until_ms, waker: waker.clone() };
+        let (is_retried, waker) = (std::mem::take(&mut self.is_next_call_retried), waker.clone());
+        let wait = Wait { call, number, name, is_located: false, is_retried, until_ms, waker };
+        self.actors[self.current].ready_ms = self.stores.elapsed_ms;
         self.actors[self.current].waits.push(wait);
         Ticket { run: self.number, actor: self.current, number }
     }
@@ -339,12 +358,6 @@ impl Run {
         self.current = actor;
         self.actors[actor].answer = Some((wait.number, answer));
         wait.waker.wake();
-    }
-
-    fn advance_to(&mut self, at_ms: u64) {
-        for (store, key) in self.stores.advance_to(at_ms) {
-            self.tell(None, Some(store), None, |teller| format!("{} expires", teller.key(&key)));
-        }
     }
 
     /// Describes the call for which an actor waits.

@@ -1,29 +1,24 @@
 //! The moves that are possible in a run, and their effects.
-//!
-//! A loop that polls would give endless runs, so loops are *cut*. From its third equal call on
-//! unchanged stores, an actor goes on without a choice. After 100, it waits for a change, unless
-//! nothing else can happen. The last try of a loop that gives up has its choices again.
 
-use std::collections::BTreeMap;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Actor, Run, STEPS_MAX};
+use super::loops::{FREE_REPEATS, Loops};
+use super::{FORCED_STEPS_PER_STEP, Run, STEPS_MAX};
 use crate::core::explore::call::{ActorId, Call, Operation};
-use crate::core::explore::stores::{Kind, REFUSAL};
-use crate::core::explore::story::seconds;
-use crate::core::types::error::Error;
+use crate::core::explore::stores::{Kind, injected};
+use crate::core::types::error::{ErrorKind, Outcome};
+use crate::core::types::fault_errors::PAIRS;
 
 pub const FAULTS: [&str; 5] = ["crash", "pause", "error", "unknown", "stale"];
 const CRASH: usize = 0;
-const PAUSE: usize = 1;
+pub const PAUSE: usize = 1;
 const ERROR: usize = 2;
 const UNKNOWN: usize = 3;
 const STALE: usize = 4;
 
-const FREE_REPEATS: u32 = 2;
-const REPEATS_MAX: u32 = 100;
-/// A pause for actors that compare times themselves.
-const LONG_PAUSE_MS: u64 = 60_000;
-/// Time for a round of a loop that nothing else can end. It may be waiting for the clock.
+/// Further early wakes of an actor count as preemptions, because a loop could have any number of them.
+const FREE_WAKES: u32 = 1;
+/// Time for a round of a loop when nothing else can happen.
 const SPIN_MS: u64 = 1_000;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -35,24 +30,39 @@ pub struct Bounds {
     pub without: [bool; FAULTS.len()],
 }
 
-#[derive(Clone, Copy)]
-pub enum Loops<'a> {
-    /// Has the number of tries of each call whose loop gives up.
-    Cut(&'a BTreeMap<u64, u32>),
-    /// For a replay, which may make any move.
-    Uncut,
-}
-
 /// Times are milliseconds since the start of the run.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Move {
     Step(ActorId, Fate),
     /// A delayed write arrives.
     Arrive(usize),
-    /// All actors wait, so time passes.
+    /// Time passes, because all actors wait, or for the sleep of a loop that is cut.
     Tick(u64),
+    /// Calls take until the timer of an actor fires, or until an entry expires.
+    Wake(Option<ActorId>, u64),
+    /// An actor is in a loop that does not end by itself.
+    Park(ActorId),
+    /// A parked actor makes one more round.
+    Release(ActorId, u64),
     /// One actor, or all, stand still until a time.
     Pause(Option<ActorId>, u64),
+}
+
+impl Move {
+    pub const fn is_fault(self) -> bool {
+        matches!(self, Self::Pause(..))
+            || matches!(self, Self::Step(_, fate) if fate.fault().is_some())
+    }
+
+    const fn is_choice(self) -> bool {
+        !matches!(
+            self,
+            Self::Step(_, Fate::Forced | Fate::Spun)
+                | Self::Tick(_)
+                | Self::Park(_)
+                | Self::Release(..)
+        )
+    }
 }
 
 /// What becomes of a call.
@@ -65,12 +75,14 @@ pub enum Fate {
     Spun,
     CrashBefore,
     CrashAfter,
-    Refused,
-    AnswerLost,
-    RequestLost,
-    Delayed,
+    Refused(ErrorKind),
+    AnswerLost(ErrorKind),
+    RequestLost(ErrorKind),
+    Delayed(ErrorKind),
     /// It misses the write with this number.
     Stale(usize),
+    /// It finds an entry that has just expired.
+    BeforeExpiry,
 }
 
 impl Fate {
@@ -78,45 +90,67 @@ impl Fate {
         Some(match self {
             Self::Answered | Self::Forced | Self::Spun => return None,
             Self::CrashBefore | Self::CrashAfter => (CRASH, "crashes after it"),
-            Self::Refused => (ERROR, "refused"),
-            Self::AnswerLost => (UNKNOWN, "answer lost"),
-            Self::RequestLost => (UNKNOWN, "request lost"),
-            Self::Delayed => (UNKNOWN, "request delayed"),
+            Self::Refused(_) => (ERROR, "refused"),
+            Self::AnswerLost(_) => (UNKNOWN, "answer lost"),
+            Self::RequestLost(_) => (UNKNOWN, "request lost"),
+            Self::Delayed(_) => (UNKNOWN, "request delayed"),
             Self::Stale(_) => (STALE, "stale read"),
+            Self::BeforeExpiry => (STALE, "expired, but not yet removed"),
         })
     }
 }
 
-impl Actor {
-    fn repeats(&self) -> u32 {
-        self.waits.first().and_then(|wait| self.repeats.get(&wait.name)).copied().unwrap_or(0)
-    }
-
-    fn is_cut(&self, loops: Loops) -> bool {
-        let (Loops::Cut(tries), repeats) = (loops, self.repeats()) else { return false };
-        repeats >= FREE_REPEATS && tries.get(&self.waits[0].name) != Some(&(repeats + 1))
-    }
-}
-
 impl Run {
-    fn living(&self) -> impl Iterator<Item = ActorId> + use<'_> {
+    pub(super) fn living(&self) -> impl Iterator<Item = ActorId> + use<'_> {
         (1..self.actors.len()).filter(|id| !self.actors[*id].has_ended)
     }
 
-    fn can_go_on(&self, id: ActorId) -> bool {
+    pub(super) fn can_go_on(&self, id: ActorId) -> bool {
         let actor = &self.actors[id];
         !actor.has_ended
             && actor.paused_until_ms <= self.stores.elapsed_ms
-            && actor.repeats() < REPEATS_MAX
+            && !self.is_parked(id)
             && self.ready_call(id).is_some()
     }
 
-    fn call_of(&self, id: ActorId) -> &Call {
+    pub(super) fn call_of(&self, id: ActorId) -> &Call {
         &self.actors[id].waits[self.ready_call(id).unwrap_or(0)].call
+    }
+
+    /// Returns the actor of a step on one key, a hash of the key, and whether the step writes it.
+    pub fn key_of(&self, step: Move) -> Option<(ActorId, u64, bool)> {
+        let Move::Step(id, _) = step else { return None };
+        let call = self.call_of(id);
+        let (key, is_write) = match &call.operation {
+            Operation::Read(key) => (key, false),
+            Operation::Write(command) => (command.action.writes().first()?.key(), true),
+            _ => return None,
+        };
+        Some((id, xxh3_64_with_seed(key.as_bytes(), call.store? as u64), is_write))
+    }
+
+    pub fn is_preemption(&self, next: Move) -> bool {
+        match next {
+            Move::Wake(Some(id), _) if self.actors[id].early_wakes >= FREE_WAKES => true,
+            Move::Step(id, _) | Move::Pause(Some(id), _) | Move::Wake(Some(id), _) => {
+                next.is_choice() && id != self.last && self.can_go_on(self.last)
+            }
+            _ => matches!(next, Move::Wake(None, _)),
+        }
     }
 
     /// Returns what can happen next, the plainest first. At the end of the run, nothing can.
     pub fn moves(&self, bounds: Bounds, loops: Loops) -> Vec<Move> {
+        match (self.parking(loops), loops) {
+            (None, _) => self.moves_without_parking(bounds, loops),
+            (Some(parking), Loops::Cut(_)) => vec![parking],
+            (Some(parking), Loops::Uncut) => {
+                [vec![parking], self.moves_without_parking(bounds, loops)].concat()
+            }
+        }
+    }
+
+    fn moves_without_parking(&self, bounds: Bounds, loops: Loops) -> Vec<Move> {
         let mut ready = Vec::from_iter(self.living().filter(|id| self.can_go_on(*id)));
         if let Some(id) = ready.iter().find(|id| self.actors[**id].is_cut(loops)) {
             return vec![Move::Step(*id, Fate::Forced)];
@@ -127,6 +161,15 @@ impl Run {
         if ready.is_empty() {
             return self.moves_while_all_wait(arrivals.collect(), loops);
         }
+        let mut wakes = self.early_wakes(&ready);
+        let own_tick = wakes.iter().find_map(|wake| match *wake {
+            Move::Wake(Some(id), at_ms) if id == self.last => Some(Move::Tick(at_ms)),
+            _ => None,
+        });
+        if let Some(tick) = own_tick.filter(|_| self.actors[self.last].is_cut(loops)) {
+            return vec![tick];
+        }
+        wakes.retain(|wake| self.preemptions < bounds.preemptions || !self.is_preemption(*wake));
         if let Some(index) = ready.iter().position(|id| *id == self.last) {
             ready[..=index].rotate_right(1);
             // Before a look at the clock, only a pause makes a difference.
@@ -138,10 +181,11 @@ impl Run {
                 ready.truncate(1);
             }
         }
-        let mut moves =
-            Vec::from_iter(ready.iter().map(|id| Move::Step(*id, Fate::Answered)).chain(arrivals));
+        let mut moves = Vec::from_iter(
+            ready.iter().map(|id| Move::Step(*id, Fate::Answered)).chain(arrivals).chain(wakes),
+        );
         if matches!(loops, Loops::Uncut) {
-            moves.extend(ready.iter().map(|id| Move::Step(*id, Fate::Forced)));
+            moves.extend(ready.iter().map(|id| Move::Step(*id, Fate::Forced)).chain(own_tick));
         }
         if self.faults.iter().sum::<u32>() < bounds.faults {
             self.add_faults(&ready, bounds, &mut moves);
@@ -157,54 +201,36 @@ impl Run {
             actor if actor.paused_until_ms > self.stores.elapsed_ms => {
                 Some((actor.paused_until_ms, false))
             }
-            actor if actor.repeats() >= REPEATS_MAX => None,
+            _ if self.is_parked(id) => None,
             actor => Some((self.wake_ms(id)?, actor.is_cut(loops))),
         };
         let expiry = self.stores.next_deadline().map(|at_ms| (at_ms, false));
-        match self.living().filter_map(timer).chain(expiry).min() {
+        let timer = self.living().filter_map(timer).chain(expiry).min();
+        let event_ms = timer.map_or(u64::MAX, |(at_ms, _)| at_ms);
+        let round =
+            self.living().filter_map(|id| Some((self.next_round_ms(id, event_ms)?, id))).min();
+        if let Some((at_ms, id)) = round.filter(|round| round.0 < event_ms) {
+            // A delayed write may be all that can end the loop.
+            if timer.is_some() || moves.is_empty() || at_ms == self.stores.elapsed_ms {
+                return vec![Move::Release(id, at_ms)];
+            }
+        }
+        match timer {
             Some((at_ms, true)) => return vec![Move::Tick(at_ms)],
             Some((at_ms, false)) => moves.push(Move::Tick(at_ms)),
-            None if moves.is_empty() => {
-                let looping = self
-                    .living()
-                    .filter(|id| self.ready_call(*id).is_some() || self.wake_ms(*id).is_some());
-                let next = looping.min_by_key(|id| self.actors[*id].repeats());
-                moves.extend(next.map(|id| Move::Step(id, Fate::Spun)));
-            }
+            None if moves.is_empty() => moves.extend(self.last_resort()),
             None => {}
         }
         moves
     }
 
     fn add_faults(&self, ready: &[ActorId], bounds: Bounds, moves: &mut Vec<Move>) {
-        use Fate::*;
         let ends = if bounds.without[PAUSE] { Vec::new() } else { self.ends_of_pauses() };
         moves.extend(ends.iter().map(|at_ms| Move::Pause(None, *at_ms)));
         // Without a timer of the others, the pause of one is an order and a pause of all.
         let has_timer = self.living().any(|id| self.wake_ms(id) > Some(self.stores.elapsed_ms));
         for &id in ready {
-            let call = self.call_of(id);
-            let is_remote = call
-                .store
-                .is_some_and(|it| !matches!(self.stores.models[it].kind, Kind::Memory { .. }));
-            let fates: &[_] = match call.operation {
-                Operation::Now => &[],
-                Operation::Write(_) if is_remote => {
-                    &[CrashBefore, CrashAfter, Refused, AnswerLost, RequestLost, Delayed]
-                }
-                Operation::Resolve(_) => {
-                    &[CrashBefore, CrashAfter, AnswerLost, RequestLost, Delayed]
-                }
-                Operation::Read(_) | Operation::List(_) | Operation::Watch(_) if is_remote => {
-                    &[CrashBefore, Refused]
-                }
-                // A lock repeats and resolves its own writes.
-                Operation::Write(_) | Operation::Lock { .. } | Operation::Release(_) => {
-                    &[CrashBefore, CrashAfter]
-                }
-                _ => &[CrashBefore],
-            };
-            let fates = fates.iter().copied().chain(self.stores.unheard(id, call).map(Stale));
+            let fates = self.faults_of_call(id).into_iter();
             let allowed =
                 fates.filter(|fate| fate.fault().is_some_and(|(kind, _)| !bounds.without[kind]));
             moves.extend(allowed.map(|fate| Move::Step(id, fate)));
@@ -214,21 +240,38 @@ impl Run {
         }
     }
 
-    /// Returns the times at which something changes that a paused actor may rely on.
-    fn ends_of_pauses(&self) -> Vec<u64> {
-        let (now_ms, locks) = (self.stores.elapsed_ms, &self.stores.locks);
-        let mut ends = Vec::from_iter(self.stores.deadlines());
-        for id in self.living() {
-            ends.extend(self.wake_ms(id).into_iter().chain([self.actors[id].paused_until_ms]));
-            let held = (0..locks.len())
-                .filter(|it| locks[*it].holder == id && self.stores.end_of_lock(*it).is_none());
-            ends.extend(held.map(|lock| now_ms + locks[lock].life_ms));
+    fn faults_of_call(&self, id: ActorId) -> Vec<Fate> {
+        use Fate::*;
+        use Operation::*;
+        let wait = &self.actors[id].waits[self.ready_call(id).unwrap_or(0)];
+        let (call, is_old) = (&wait.call, self.rules.is_old);
+        let mut fates = match call.operation {
+            Now => Vec::new(),
+            Write(_) | Resolve(_) | Lock { .. } | Release(_) => vec![CrashBefore, CrashAfter],
+            _ => vec![CrashBefore],
+        };
+        let store = call.store.map(|store| self.stores.models[store].kind);
+        // The first two pairs have both outcomes.
+        let has_two = is_old || wait.is_retried && store == Some(Kind::Raft);
+        for &(kind, outcome) in if has_two { &PAIRS[..2] } else { &PAIRS } {
+            match (&call.operation, outcome) {
+                _ if matches!(store, Some(Kind::Memory { .. })) => {}
+                _ if store == Some(Kind::Sql) && kind == ErrorKind::RateLimited => {}
+                (Write(_) | Resolve(_), Outcome::Unknown) => {
+                    fates.extend([AnswerLost(kind), RequestLost(kind), Delayed(kind)]);
+                }
+                (Write(_) | Read(_) | List(_) | Watch(_), Outcome::None) => {
+                    fates.push(Refused(kind))
+                }
+                // A lock repeats and resolves its own writes.
+                _ => {}
+            }
         }
-        ends.extend(self.is_timed.then_some(now_ms + LONG_PAUSE_MS));
-        ends.retain(|at_ms| *at_ms > now_ms);
-        ends.sort_unstable();
-        ends.dedup();
-        ends
+        if !is_old || !matches!(call.operation, Write(_)) {
+            fates.extend(self.stores.unheard(id, call).map(Stale));
+        }
+        fates.extend((!is_old && self.stores.may_miss_expiry(call)).then_some(BeforeExpiry));
+        fates
     }
 
     /// Fails if an actor still waits although no move is left.
@@ -244,16 +287,20 @@ impl Run {
 
     /// Makes a move, and returns the actor that can go on because of it.
     pub fn make(&mut self, next: Move) -> Option<ActorId> {
-        let is_choice = !matches!(next, Move::Step(_, Fate::Forced | Fate::Spun) | Move::Tick(_));
-        self.length += u64::from(is_choice);
-        if let Move::Step(id, _) | Move::Pause(Some(id), _) = next {
-            self.preemptions +=
-                u32::from(is_choice && id != self.last && self.can_go_on(self.last));
-        }
+        self.length += u64::from(next.is_choice());
+        self.preemptions += u32::from(self.is_preemption(next));
         let mut resumed = None;
         match next {
             Move::Step(id, fate) => resumed = self.step(id, fate).then_some(id),
             Move::Tick(at_ms) => self.advance_to(at_ms),
+            Move::Wake(None, at_ms) => self.slow_down(at_ms),
+            Move::Wake(Some(id), at_ms) => {
+                self.actors[id].early_wakes += 1;
+                self.slow_down(at_ms);
+                resumed = self.step(id, Fate::Answered).then_some(id);
+            }
+            Move::Park(id) => self.park(id),
+            Move::Release(id, at_ms) => self.release(id, at_ms),
             Move::Pause(actor, until_ms) => self.pause(actor, until_ms),
             Move::Arrive(number) => {
                 let answer = Ok(self.stores.execute_once(number));
@@ -274,35 +321,16 @@ impl Run {
         }
         if std::mem::replace(&mut self.counted_changes, self.stores.changes) != self.stores.changes
         {
-            self.actors.iter_mut().for_each(|actor| actor.repeats.clear());
+            self.restart_loops();
         }
         resumed
-    }
-
-    fn pause(&mut self, actor: Option<ActorId>, until_ms: u64) {
-        self.faults[PAUSE] += 1;
-        let pause_ms = until_ms - self.stores.elapsed_ms;
-        if self.is_told() {
-            let fault = format!(
-                "{} for {}",
-                if actor.is_some() { "pauses" } else { "all pause" },
-                seconds(pause_ms)
-            );
-            self.tell(actor, None, Some(&fault), |_| String::new());
-        }
-        for id in actor.map_or(1..self.actors.len(), |id| id..id + 1) {
-            self.stores.pause_holder(id, pause_ms);
-        }
-        match actor {
-            Some(id) => self.actors[id].paused_until_ms = until_ms,
-            None => self.advance_to(until_ms),
-        }
     }
 
     /// Decides a call of an actor. Returns false if the actor does not go on.
     fn step(&mut self, id: ActorId, fate: Fate) -> bool {
         (self.steps, self.last) = (self.steps + 1, id);
-        if self.steps > STEPS_MAX {
+        self.forced_steps += u64::from(fate == Fate::Forced && !self.rules.is_old);
+        if self.steps - self.forced_steps + self.forced_steps / FORCED_STEPS_PER_STEP > STEPS_MAX {
             self.fail(format!("{} does not end: {}", self.actors[id].name, self.position_of(id)));
             return false;
         }
@@ -313,13 +341,14 @@ impl Run {
         let wait = self.take_call(id);
         let answer = match fate {
             Fate::CrashBefore => None,
-            Fate::Refused => Some(Err(Error::unavailable(REFUSAL))),
+            Fate::Refused(kind) => Some(Err(injected(kind))),
+            Fate::BeforeExpiry => Some(Ok(self.stores.read_before_expiry(&wait.call))),
             Fate::Stale(missed) => Some(Ok(self.stores.read_without(id, &wait.call, missed))),
-            Fate::AnswerLost | Fate::RequestLost | Fate::Delayed => {
-                let (doubt, error) = self.stores.put_in_doubt(id, &wait.call);
+            Fate::AnswerLost(kind) | Fate::RequestLost(kind) | Fate::Delayed(kind) => {
+                let (doubt, error) = self.stores.put_in_doubt(id, &wait.call, kind);
                 match fate {
-                    Fate::AnswerLost => _ = self.stores.execute_once(doubt),
-                    Fate::Delayed => self.stores.delay(doubt),
+                    Fate::AnswerLost(_) => _ = self.stores.execute_once(doubt),
+                    Fate::Delayed(_) => self.stores.delay(doubt),
                     _ => {}
                 }
                 Some(Err(error))
@@ -331,15 +360,23 @@ impl Run {
         let actor = &mut self.actors[id];
         match fate.fault() {
             Some((kind, _)) => self.faults[kind] += 1,
-            None => *actor.repeats.entry(name).or_default() += 1,
+            None => *actor.rounds.repeats.entry(name).or_default() += 1,
         }
         let is_cut = matches!(fate, Fate::Forced | Fate::Spun);
+        if is_cut && matches!(wait.call.operation, Operation::Now) {
+            actor.rounds.watches_since_ms.get_or_insert(self.stores.elapsed_ms);
+        } else if is_cut
+            && matches!(wait.call.operation, Operation::Sleep)
+            && actor.waits.is_empty()
+        {
+            actor.rounds.sleep_ms = wait.call.wait_ms.unwrap_or(0);
+        }
         if is_cut && !self.cut_loops.contains(&actor.stack) {
             self.cut_loops.push(actor.stack);
         }
         if !is_cut || has_written {
             self.tell_call(id, &wait.call, answer.as_ref(), fate.fault().map(|(_, text)| text));
-        } else if actor.repeats[&name] == FREE_REPEATS + 1 {
+        } else if actor.rounds.repeats[&name] == FREE_REPEATS + 1 {
             self.tell(Some(id), None, None, |_| "(repeats that)".to_owned());
         }
         if has_written {
@@ -353,12 +390,5 @@ impl Run {
         };
         self.deliver(id, wait, answer);
         true
-    }
-
-    /// Records the loops that an actor has left although no other has changed a store.
-    pub(super) fn record_given_up(&mut self, id: ActorId) {
-        let repeats = self.actors[id].repeats.iter().map(|(name, count)| (*name, *count));
-        self.given_up
-            .extend(repeats.filter(|(_, count)| (FREE_REPEATS + 1..REPEATS_MAX).contains(count)));
     }
 }

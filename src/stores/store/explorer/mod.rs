@@ -11,7 +11,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use crate::core::explore::{Call, Operation, Reply, Run, Search, Site, Ticket};
-pub use crate::core::explore::{Ending, Options, Report, Verdict};
+pub use crate::core::explore::{Ending, Options, Report, Verdict, is_injected};
 use crate::core::types::clock::{Clock, UnixMillis};
 use crate::core::types::error::{Error, Result};
 pub(crate) use store::{ExploredLock, ExploredStore};

@@ -37,7 +37,14 @@ pub(crate) struct ExploredStore {
 
 impl ExploredStore {
     pub fn new(explorer: &Explorer, model: StoreModel, info: Info) -> Self {
-        let id = explorer.with_run(|run| run.stores.open(model));
+        let name = model.id.clone();
+        let (id, is_certain) = explorer.with_run(|run| run.stores.open(model));
+        if !is_certain {
+            explorer.reject(&format!(
+                "{name} is opened in two ways that may mean the same data; open it in one way, or \
+                 name both stores differently"
+            ));
+        }
         Self {
             explorer: explorer.clone(),
             id,
@@ -54,11 +61,11 @@ impl ExploredStore {
     async fn look<T>(
         &self,
         operation: Ask,
-        mut read: impl FnMut(&StateMachine, &Run) -> Result<T>,
+        mut read: impl FnMut(&StateMachine, UnixMillis, &Run) -> Result<T>,
     ) -> Result<T> {
         let convert = |run: &Run, reply| match reply {
-            Reply::Stale(replica) => read(&replica, run),
-            _ => read(run.stores.machine(self.id), run),
+            Reply::Stale(replica, time) => read(&replica, time, run),
+            _ => read(run.stores.machine(self.id), run.stores.now(), run),
         };
         self.explorer.call(self.call(operation), convert).await
     }
@@ -137,8 +144,8 @@ impl Store for ExploredStore {
     }
 
     async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
-        self.look(Ask::Read(QualifiedKey::new(&self.keyspace, key)), |machine, run| {
-            let found = machine.unpack(KeyRef::new(&self.keyspace, key), run.stores.now());
+        self.look(Ask::Read(QualifiedKey::new(&self.keyspace, key)), |machine, now, _| {
+            let found = machine.unpack(KeyRef::new(&self.keyspace, key), now);
             let found =
                 found.map(|it| to_entry(key.clone(), it)).map(|it| (self.disguise(it.0), it.1));
             Ok(Read::of_entry(found, self.position(machine)))
@@ -151,10 +158,9 @@ impl Store for ExploredStore {
     }
 
     async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
-        self.look(Ask::List(query.clone()), |machine, run| {
+        self.look(Ask::List(query.clone()), |machine, now, _| {
             let page_query = PageQuery { keyspace: KEYSPACE, query };
-            let page =
-                machine.unpack_page(page_query, run.stores.now(), |key| rights.may_read(key));
+            let page = machine.unpack_page(page_query, now, |key| rights.may_read(key));
             let entries = page.items.into_iter().map(|(key, it)| to_entry(key, it));
             Ok(page_from(
                 query,
@@ -215,7 +221,7 @@ impl Store for ExploredStore {
 
     async fn watch(&self, query: &WatchQuery, rights: &Rights) -> Result<Watch> {
         let prefix: Arc<[u8]> = query.prefix[..].into();
-        self.look(Ask::Watch(Arc::clone(&prefix)), |machine, run| {
+        self.look(Ask::Watch(Arc::clone(&prefix)), |machine, _, run| {
             let cursor = WatchCursor::new(machine, &self.keyspace, query, rights)?;
             Ok(Watch::new(Changes {
                 store: self.clone(),
@@ -243,7 +249,7 @@ impl ChangeSource for Changes {
             while let Version::Numbered { revision, .. } = self.cursor.last_scanned_version() {
                 let next = Ask::Next(Arc::clone(&self.prefix), revision);
                 if let Some(change) =
-                    self.store.look(next, |machine, _| self.cursor.next(machine)).await?
+                    self.store.look(next, |machine, _, _| self.cursor.next(machine)).await?
                 {
                     return Ok(change);
                 }
@@ -279,7 +285,7 @@ impl ExploredLock {
     async fn ask(&self, operation: fn(usize) -> Ask) -> Result<Option<Error>> {
         self.store.check_run(self.run)?;
         self.store
-            .look(operation(self.number), |_, run| Ok(run.stores.lock_error(self.number)))
+            .look(operation(self.number), |_, _, run| Ok(run.stores.lock_error(self.number)))
             .await
     }
 
