@@ -108,7 +108,8 @@ explore.test("[failed] an invalid call after a fault", function(t)
   t:run()
 end)
 
-for _, pair in ipairs {"Unavailable none", "Timeout none", "RateLimited none", "Unavailable unknown", "Timeout unknown"} do
+local PAIRS = {"Unavailable none", "Timeout none", "RateLimited none", "Unavailable unknown", "Timeout unknown"}
+for _, pair in ipairs(PAIRS) do
   needs(pair:find("none") and "error" or "unknown", "no write ends with " .. pair, function(t)
     twice(t, function()
       local _, err = db:set("k", 1)

@@ -74,7 +74,10 @@ for name, is_patient in pairs {
   explore.test("[holds] enough " .. name, {faults = 0, preemptions = 0}, waits_for_work(2, is_patient))
 end
 
-for name, nap in pairs {steady = function() return 7 end, growing = function(try) return math.min(1.4 ^ try / 1000, 60) end} do
+for name, nap in pairs {
+  steady = function() return 7 end,
+  growing = function(try) return math.min(1.4 ^ try / 1000, 60) end,
+} do
   explore.test(("[failed] a loop with %s sleeps sees a change at once"):format(name), {faults = 0}, function(t)
     t:actor("worker", function()
       time.sleep(1002)

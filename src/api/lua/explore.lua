@@ -149,7 +149,8 @@ function explore.test(name, options, body)
   local test = {faults = 1, preemptions = 2, without = {}, latency = 0.1, longest_pause = math.huge, seconds = 60}
   for option, value in next, options or {} do
     if test[option] == nil then
-      error(("%s is no option; they are faults, preemptions, without, latency, longest_pause and seconds"):format(option), 2)
+      local names = "faults, preemptions, without, latency, longest_pause and seconds"
+      error(("%s is no option; they are %s"):format(option, names), 2)
     elseif type(value) ~= type(test[option]) or option == "without" and next(value) and #value == 0 then
       error(("%s takes %s"):format(option, option == "without" and 'a list such as {"crash"}' or "a number"), 2)
     end

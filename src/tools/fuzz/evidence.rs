@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::promise::{Promise, Promises, Standard};
+use super::promise::{Obstacle, Promise, Promises, Standard};
 use super::results::Failure;
 
 #[derive(Debug, Default)]
@@ -34,24 +34,6 @@ pub(super) struct Tally {
     /// The words that follow the number of situations if the promise holds.
     pub coverage: String,
     pub obstacle: Option<Obstacle>,
-}
-
-/// Reason why a run does not aim at a promise.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Obstacle {
-    /// Neither the store nor the user claims the promise.
-    NotClaimed(&'static str),
-    /// The set-up cannot test the promise.
-    SetUp(&'static str),
-    /// The set-up could test the promise, but an option limits the run.
-    Limit(&'static str),
-}
-
-impl Obstacle {
-    pub const fn reason(self) -> &'static str {
-        let (Self::NotClaimed(reason) | Self::SetUp(reason) | Self::Limit(reason)) = self;
-        reason
-    }
 }
 
 /// The verdict on a promise.

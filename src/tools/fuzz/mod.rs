@@ -41,10 +41,10 @@ mod values;
 mod workloads;
 
 pub use driver::{CONNECT_TIMEOUT, Driver, START_TIMEOUT, wait_until_available};
-pub use evidence::{Evidence, Finding, Obstacle};
+pub use evidence::{Evidence, Finding};
 pub use guided::check_fuzzer_input;
 pub use program::Program;
-pub use promise::{Promise, Promises};
+pub use promise::{Obstacle, Promise, Promises};
 pub use results::Failure;
 pub use run::Run;
 pub use scope::{Mode, Options};

@@ -144,6 +144,24 @@ impl fmt::Display for Promise {
     }
 }
 
+/// Reason why a run does not aim at a promise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// Neither the store nor the user claims the promise.
+    NotClaimed(&'static str),
+    /// The set-up cannot test the promise.
+    SetUp(&'static str),
+    /// The set-up could test the promise, but an option limits the run.
+    Limit(&'static str),
+}
+
+impl Obstacle {
+    pub const fn reason(self) -> &'static str {
+        let (Self::NotClaimed(reason) | Self::SetUp(reason) | Self::Limit(reason)) = self;
+        reason
+    }
+}
+
 /// A set of promises.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Promises(u32);

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use super::driver::Capabilities;
-use super::evidence::Obstacle;
 use super::faults::{Fault, Injector};
 use super::program::Program;
-use super::promise::{Promise, Promises};
+use super::promise::{Obstacle, Promise, Promises};
 use crate::core::types::error::{Error, Result};
 
 /// Number of clients in the programs of a phase.

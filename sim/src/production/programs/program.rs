@@ -167,7 +167,8 @@ entries:
 
     pub fn check_error(&self, what: &str, start: Duration, error: &plimsoll::Error) {
         use ErrorKind::{AlreadyExists, Canceled, Conflict, Internal, NotFound};
-        self.shared.lock().has_write_in_doubt |= super::calls::is_in_doubt(error);
+        self.shared.lock().has_write_in_doubt |=
+            error.outcome() == Some(plimsoll::Outcome::Unknown);
         let is_rejection = matches!(error.kind(), AlreadyExists | Conflict | NotFound);
         if is_rejection || ["session_expired", "forgotten"].iter().any(|it| has_reason(error, it)) {
             return;

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::moves::{Fate, Move};
+use super::kinds::{Fate, Move};
 use super::{Actor, Run, Stop};
 use crate::core::explore::call::ActorId;
 

@@ -1,5 +1,6 @@
 //! One run of a test: its actors, and the calls for which they wait. `moves` lets them go on.
 
+mod kinds;
 mod loops;
 mod moves;
 mod time;
@@ -10,9 +11,9 @@ use std::task::{Poll, Waker};
 use super::call::{ActorId, Answer, BODY, Call, Operation, mix};
 use super::stores::{Stores, is_injected};
 use super::story::{Line, Site, Teller};
+pub use kinds::{Bounds, FAULTS, Fate, Move};
 pub use loops::{KnownLoops, Loops};
 use loops::{Probe, Rounds};
-pub use moves::{Bounds, FAULTS, Fate, Move};
 pub use time::Rules;
 
 /// Calls of all actors after which they count as endless.

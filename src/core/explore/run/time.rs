@@ -1,7 +1,7 @@
 //! How time passes while an actor could go on: in its call, or in a pause.
 
 use super::Run;
-use super::moves::{Move, PAUSE};
+use super::kinds::{Move, PAUSE};
 use crate::core::explore::call::{ActorId, Operation};
 use crate::core::explore::story::seconds;
 

@@ -191,10 +191,14 @@ impl Bucket {
     pub async fn create_if_absent(&self, http: &mut HttpConnection) -> Result<()> {
         let query = format!("?list-type=2&max-keys=1&prefix={}fuzz-probe", encode(&self.folder));
         let probe = self.send_to_bucket(http, Method::GET, &query, String::new()).await?;
-        if probe.status().is_success() || error_code(&probe).as_deref() == Some("NoSuchKey") {
-            return check_list(&probe);
+        if error_code(&probe).as_deref() == Some("NoSuchKey") {
+            return Err(Error::invalid(format!(
+                "the server takes the bucket {} for a key; if the bucket is part of the host, write \
+                 s3://HOST/BUCKET/FOLDER?addressing=virtual",
+                self.name
+            )));
         } else if probe.status() != StatusCode::NOT_FOUND {
-            return Err(status_error(&probe));
+            return if probe.status().is_success() { Ok(()) } else { Err(status_error(&probe)) };
         }
         let location = match self.region.as_str() {
             FIRST_REGION => String::new(),
@@ -242,7 +246,7 @@ impl Bucket {
                 name(&query.prefix)
             );
             let response = self.send_to_bucket(http, Method::GET, &text, String::new()).await?;
-            if !response.status().is_success() {
+            if !response.status().is_success() || !is_list(&response) {
                 let error = status_error(&response);
                 return Err(if is_fatal(&error) {
                     Error::unavailable(error.message())
@@ -250,7 +254,6 @@ impl Bucket {
                     error
                 });
             }
-            check_list(&response)?;
             for name in texts_of(&response, "Key") {
                 keys.push(Key::new(name.strip_prefix(&self.folder).unwrap_or(&name))?);
             }
@@ -267,19 +270,12 @@ impl Bucket {
     }
 }
 
-/// Fails unless a response is a list, because any other would look like an empty one.
-fn check_list(response: &Response<Bytes>) -> Result<()> {
+/// Any other response would look like an empty list.
+fn is_list(response: &Response<Bytes>) -> bool {
     let text = String::from_utf8_lossy(response.body());
     let document = roxmltree::Document::parse(text.trim_start());
     let root = document.as_ref().map(|it| it.root_element().tag_name().name()).unwrap_or_default();
-    if root.starts_with("ListBucket") || root.starts_with("ListObjects") {
-        return Ok(());
-    }
-    Err(Error::invalid(format!(
-        "no list of the bucket: {}; if the bucket is part of the host, write \
-         s3://HOST/BUCKET/FOLDER?addressing=virtual",
-        status_error(response).message()
-    )))
+    root.starts_with("ListBucket") || root.starts_with("ListObjects")
 }
 
 /// Turns `s3://BUCKET` into `s3://HOST/BUCKET`. Returns whether that host uses TLS, if it is known.

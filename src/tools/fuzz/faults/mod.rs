@@ -7,6 +7,7 @@
 mod cluster;
 mod place;
 mod power;
+mod power_cut;
 mod proxy;
 mod restart;
 mod server;
@@ -31,13 +32,12 @@ use fastrand::Rng;
 use tokio::time::sleep;
 
 use super::driver::{CALL_TIMEOUT, Driver, wait_until_available};
-use super::evidence::Obstacle;
-use super::promise::{Promise, Promises};
+use super::promise::{Obstacle, Promise, Promises};
 use super::totals::Totals;
 use crate::core::types::error::{Error, Result};
 use crate::network::client::ClientOptions;
 pub use place::{Folder, Place, fill_in, has_placeholder};
-pub use power::{CrashState, Moment, PowerCut};
+pub use power_cut::{CrashState, Moment, PowerCut};
 pub use proxy::Proxy;
 pub use restart::SECOND_ATTEMPT_PAUSE;
 pub use server::Server;

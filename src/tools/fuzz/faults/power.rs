@@ -1,11 +1,11 @@
 //! Power failures of all servers at once.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{Disk, Fault, Injector, Server, cannot_inject};
+use super::{Disk, Fault, Injector, Moment, PowerCut, Server, cannot_inject};
 use crate::core::types::error::Result;
 use crate::tools::fuzz::process_group::{Signal, signal_group, stop_all_groups};
 use crate::tools::fuzz::totals::{Totals, lock};
@@ -14,73 +14,6 @@ use crate::tools::fuzz::totals::{Totals, lock};
 const STALL_TIME: Duration = Duration::from_millis(100);
 /// Time for the answers that are on their way when the power fails.
 const ANSWER_TIME: Duration = Duration::from_millis(20);
-const NAMED_LOSSES_MAX: usize = 6;
-
-/// The sync at which a disk begins to hang.
-#[derive(Clone, Copy, PartialEq)]
-pub enum Moment {
-    Next,
-    /// At or just after the kind of sync that the fewest failures have hit.
-    InTurn,
-    /// The same for a kind that is new or takes long to come, such as that of a compaction.
-    Rare,
-}
-
-#[derive(Clone, Copy, Default, PartialEq)]
-pub enum CrashState {
-    /// All names are there, but only synced data.
-    #[default]
-    LostData,
-    /// The latest changes of names and lengths are lost too.
-    LostNames,
-    /// All names are there, and some pages of the unsynced data.
-    TornWrites,
-    /// The same, but each file has its full length.
-    Zeros,
-}
-
-/// What a power failure has done to one folder.
-#[derive(Default)]
-pub struct PowerCut {
-    pub state: CrashState,
-    /// Number of syncs since the writes began.
-    pub syncs: u64,
-    /// How many kinds of syncs have met each state so far, and how many there are.
-    pub kinds_of_syncs: (usize, usize),
-    /// What it has taken, such as "the removal of test.db-journal".
-    pub losses: Vec<String>,
-    /// True if a file has kept a part of its unsynced data.
-    pub has_torn: bool,
-    /// A file of the store that the failure has not reached. Writes may have survived in it.
-    pub outside_file: Option<PathBuf>,
-    /// Reason why a call may have been missed, so that the failure was too harsh or too mild.
-    pub blind_spot: Option<String>,
-}
-
-impl PowerCut {
-    /// Returns the state that the folder really has, or None if it has lost nothing.
-    pub fn effect(&self) -> Option<CrashState> {
-        let is_as_chosen = self.has_torn || self.state == CrashState::LostNames;
-        (!self.losses.is_empty()).then_some(if is_as_chosen {
-            self.state
-        } else {
-            CrashState::LostData
-        })
-    }
-
-    /// Returns a sentence for each disk.
-    pub fn describe(cuts: &[Self]) -> impl Iterator<Item = String> {
-        (1..).zip(cuts).map(|(number, Self { losses, .. })| match losses.len() {
-            0 => format!("disk {number} loses nothing"),
-            1..=NAMED_LOSSES_MAX => format!("disk {number} loses {}", losses.join("; ")),
-            count => format!(
-                "disk {number} loses {}; and {} more",
-                losses[..NAMED_LOSSES_MAX].join("; "),
-                count - NAMED_LOSSES_MAX
-            ),
-        })
-    }
-}
 
 impl Injector {
     pub(super) fn disks(&self) -> impl Iterator<Item = &Disk> {

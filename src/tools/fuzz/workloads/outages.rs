@@ -7,9 +7,9 @@ use tokio::time::Instant;
 use super::crowd::{Crowd, Round, Stop};
 use super::{PATIENCE, Workloads, partition, power};
 use crate::core::types::error::{Error, Result};
-use crate::tools::fuzz::evidence::{Evidence, Obstacle};
+use crate::tools::fuzz::evidence::Evidence;
 use crate::tools::fuzz::faults::{Fault, Injector};
-use crate::tools::fuzz::promise::Promise;
+use crate::tools::fuzz::promise::{Obstacle, Promise};
 
 /// Least time limit of a call in a partition, where many calls get no answer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);

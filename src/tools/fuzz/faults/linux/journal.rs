@@ -238,7 +238,11 @@ impl Journal {
             }
             let left = match state {
                 CrashState::LostData | CrashState::LostNames => durable.clone(),
-                _ => durable.torn_towards(newest, state == CrashState::Zeros),
+                _ => {
+                    // The other states have the cases in which a file keeps all or nothing.
+                    let tear = || durable.torn_towards(newest, state == CrashState::Zeros);
+                    Some(tear()).filter(|it| it != newest && *it != durable).unwrap_or_else(tear)
+                }
             };
             if left != *newest {
                 let part = if left == durable { "" } else { "some pages of " };

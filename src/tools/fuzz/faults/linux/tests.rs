@@ -99,7 +99,7 @@ fn check(state: CrashState, expected: &[&str], work: impl Fn(&mut Folder)) {
         work(&mut folder);
         folder.crash(state)
     };
-    let found = BTreeSet::from_iter((0..=20 * (expected.len() - 1)).map(once));
+    let found = BTreeSet::from_iter((0..=50 * (expected.len() - 1)).map(once));
     assert_eq!(found, expected.iter().map(|it| (*it).to_owned()).collect());
 }
 
