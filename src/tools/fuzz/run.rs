@@ -184,6 +184,10 @@ impl Run {
             result = workloads.run_outages(self.client_count(), end, evidence, faults) => result,
         };
         faults.end_outage();
+        if self.totals.suspects_loss.load(Ordering::Relaxed) {
+            evidence.tally(Promise::PowerDurability).missing += 1;
+            evidence.tally(Promise::PartitionWrites).missing += 1;
+        }
         let now_us = self.totals.now_us();
         self.totals.workloads_us.fetch_add(now_us - before_us, Ordering::Relaxed);
         self.totals.elapsed_us.store(now_us, Ordering::Relaxed);

@@ -33,6 +33,8 @@ pub struct Totals {
     pub last_problem: Mutex<String>,
     pub answers: Answers,
     pub has_leftover_keys: AtomicBool,
+    /// True while a round looks into a loss that the evidence does not have yet.
+    pub(super) suspects_loss: AtomicBool,
     /// The latest step of a slow workload, for the user.
     pub progress: watch::Sender<String>,
     /// Ends the calls that would wait for the next start of the store.

@@ -75,7 +75,9 @@ impl Codec<'_> {
         if let Request::List(_) = request {
             let items =
                 answer["items"].as_array()?.iter().map(|item| self.parse_listed_entry(item));
-            let has_more = !answer["more"].is_null() && answer["more"].as_bool()?;
+            // In many languages, `items and …` gives such a value for false.
+            let is_false = [Json::Null, json!(0), json!(""), json!([])].contains(&answer["more"]);
+            let has_more = !is_false && answer["more"].as_bool()?;
             return Some(Ok(page_answer(items.collect::<Option<_>>()?, has_more)));
         }
 

@@ -2,6 +2,7 @@
 //!
 //! A write is lost only if no endpoint has it, although all of them show newer writes.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -42,6 +43,7 @@ pub async fn read_back(crowd: &mut Crowd) -> Round<Losses> {
         return Ok(losses);
     }
 
+    crowd.totals.suspects_loss.store(true, Ordering::Relaxed);
     // What no endpoint has after that time is lost, even if they still disagree.
     if let Err(Stop::Failed(error)) = settle(crowd).await {
         return Err(error.into());

@@ -309,6 +309,7 @@ impl Workloads<'_> {
         evidence: &mut Evidence,
         faults: &Injector,
     ) {
+        self.totals.suspects_loss.store(false, Ordering::Relaxed);
         for (promise, contradiction) in crowd.situations.drain(..) {
             let tally = evidence.tally(promise);
             if tally.obstacle.is_some() {

@@ -1,6 +1,7 @@
 //! The workload that cuts the power during writes and during recovery, and reads all keys again.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::crowd::{Crowd, Round, Stop};
 use super::losses;
@@ -143,6 +144,7 @@ async fn report(
     recovery: Recovery,
     notes: Vec<String>,
 ) -> Result<()> {
+    crowd.totals.suspects_loss.store(true, Ordering::Relaxed);
     let mut crash = Crash { notes, ..Crash::with_folder(faults, &crowd.totals)? };
     let control = async {
         crash.folder.iter().try_for_each(|folder| faults.undo_power_failure(folder))?;
