@@ -39,6 +39,16 @@ def load(name):
     return json.loads((folder / name).read_text()) if (folder / name).exists() else None
 
 
+def header(record):
+    return b"%08x" % (len(record) if flaw == "no-checksum" else zlib.crc32(record))
+
+
+def is_whole(record):
+    if flaw == "no-checksum":
+        return len(record) > 8 and len(record) - 8 >= int(record[:8], 16)
+    return record[:8] == header(record[8:])
+
+
 class Files:
     get, put = staticmethod(load), staticmethod(replace)
 
@@ -49,7 +59,7 @@ class Log:
         self.entries, self.records, self.recent = load("snapshot") or {}, [], {}
         self.get = self.entries.get
         for record in (folder / "log").read_bytes().splitlines(keepends=True):
-            if not record.endswith(b"\n") or (record[:8] != b"%08x" % zlib.crc32(record[8:]) and flaw != "no-checksum"):
+            if not is_whole(record):
                 break
             self.entries.update([json.loads(record[8:], strict=False)])
             self.records.append(record)
@@ -63,7 +73,7 @@ class Log:
 
     def put(self, key, value):
         record = json.dumps([key, value]).encode() + b"\n"
-        self.records.append(b"%08x" % zlib.crc32(record) + record)
+        self.records.append(header(record) + record)
         self.file.write(self.records[-1])
         if value is not None or flaw != "no-sync-of-deletes":
             sync(folder / "log")
