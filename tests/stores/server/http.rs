@@ -179,14 +179,21 @@ async fn watch_starts_with_its_position_and_resumes_from_last_event_id() {
 
 #[tokio::test]
 async fn closing_server_ends_its_watches_and_frees_its_port() {
-    let served = Served::memory().await;
-    let mut events = served.http().watch(&format!("{CACHE}/changes")).await.unwrap();
-    events.next_text().await.unwrap();
-    let address = served.address();
-    served.server.close().await;
+    // Another test may take the free port, or hold it in a child process that is just starting.
+    for _ in 0..3 {
+        let served = Served::memory().await;
+        let mut events = served.http().watch(&format!("{CACHE}/changes")).await.unwrap();
+        events.next_text().await.unwrap();
+        let address = served.address();
+        served.server.close().await;
+        let is_free = std::net::TcpStream::connect(address).is_err();
 
-    let last = events.next_text().await.unwrap();
-    assert!(last.starts_with("event: error\n") && last.contains("UNAVAILABLE"), "{last}");
-    assert_eq!(events.next_text().await, None);
-    assert!(tokio::net::TcpStream::connect(address).await.is_err());
+        let last = events.next_text().await.unwrap();
+        assert!(last.starts_with("event: error\n") && last.contains("UNAVAILABLE"), "{last}");
+        assert_eq!(events.next_text().await, None);
+        if is_free {
+            return;
+        }
+    }
+    panic!("a closed server keeps its port");
 }
