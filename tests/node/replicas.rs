@@ -329,6 +329,23 @@ async fn wrong_clock_at_the_start_has_no_effect_after_its_correction() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn write_after_a_sleep_waits_for_another_clock() {
+    let mut nodes = founded(3).await;
+    for place in 0..3 {
+        nodes.stop(place).await;
+    }
+    let clock = Arc::new(Settable(AtomicI64::new(0)));
+    let options = NodeOptions { monotonic: Arc::clone(&clock) as _, ..nodes.options(0) };
+    nodes.nodes[0] = Some(open_in(&nodes.data_dir(0), options).await);
+    let crdt = nodes.handle(0).crdt();
+    eventually("it serves", async || crdt.replica(ReplicaKind::Durable).await.ok()).await;
+    let woken = Instant::now();
+    clock.0.store(300_000, Ordering::SeqCst);
+    eventually("it writes", async || put(crdt, ReplicaKind::Durable, "k", "v").await.ok()).await;
+    assert!(woken.elapsed() > Duration::from_millis(2_900), "{:?}", woken.elapsed());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_closes_while_a_write_waits_for_another_clock() {
     let mut nodes = founded(3).await;
     for place in 0..3 {

@@ -56,8 +56,8 @@ pub(super) struct ReplicaDriver {
     durability: Arc<DurabilityDecisions>,
     logger: EventLogger,
     warned: quota::Warned,
-    /// Time at which gossip started, on the monotonic clock.
-    started_ms: u64,
+    /// Time for which this task has run without a long pause, on the monotonic clock.
+    awake_ms: std::ops::Range<u64>,
     /// Earliest time of the next status report, on the monotonic clock.
     next_status_report_ms: u64,
     /// Monotonic time at which a client last wrote to this node's CRDT replicas.
@@ -84,7 +84,7 @@ impl ReplicaDriver {
             durability: Arc::new(DurabilityDecisions::default()),
             logger: EventLogger::new(options.name.clone()),
             warned: quota::Warned::default(),
-            started_ms: context.monotonic_ms(),
+            awake_ms: context.monotonic_ms()..context.monotonic_ms(),
             next_status_report_ms: 0,
             last_write_ms: None,
             stage: Stage::Serving,

@@ -5,15 +5,18 @@ use std::sync::Arc;
 
 use super::{ReplicaDisk, ReplicaDriver};
 use crate::core::types::clock::Now;
-use crate::core::types::limits::reaches;
+use crate::core::types::limits::{CLOCK_REPORT_MS_MAX, reaches};
 use crate::network::node::frames::Frame;
 use crate::network::node::replica_driver::REPLICA_KINDS;
 use crate::network::node::replica_driver::handle::PublishedReplicas;
 
-/// Time in milliseconds for which a starting node waits to compare its clock with those of other nodes.
+/// Time in milliseconds for which a starting or waking node waits to compare its clock with those of other nodes.
 ///
 /// After this time, the node trusts its own clock.
 const CLOCK_CHECK_TIMEOUT_MS: u64 = 3_000;
+
+/// Length of a pause, in milliseconds, after which the reports of all other clocks may have expired.
+const LONG_PAUSE_MS: u64 = CLOCK_REPORT_MS_MAX / 2;
 
 /// Time without writes, in milliseconds, after which a node counts as idle.
 ///
@@ -42,6 +45,10 @@ impl ReplicaDriver {
         // Writes may only use timestamps that are reserved on disk, up to a limit. While clients
         // are writing, we raise that limit in advance.
         let now = self.now();
+        if now.monotonic_ms >= self.awake_ms.end + LONG_PAUSE_MS {
+            self.awake_ms.start = now.monotonic_ms;
+        }
+        self.awake_ms.end = now.monotonic_ms;
         if self.is_idle(now) || self.is_saving_timestamp_limit() {
             return;
         }
@@ -68,10 +75,10 @@ impl ReplicaDriver {
     }
 
     fn is_waiting_for_peer_clocks(&self, now: Now) -> bool {
-        // A machine can boot with a wrong clock. So after a start, we wait until we can check ours
+        // A machine can boot or wake up with a wrong clock. So we then wait until we can check ours
         // against the clock of another node. If none responds in time, we trust our own.
         let has_timed_out =
-            reaches!(now.monotonic_ms.saturating_sub(self.started_ms), CLOCK_CHECK_TIMEOUT_MS);
+            reaches!(now.monotonic_ms.saturating_sub(self.awake_ms.start), CLOCK_CHECK_TIMEOUT_MS);
         !has_timed_out && !self.gossip_node.can_check_clock(now)
     }
 
