@@ -285,6 +285,11 @@ pub(super) fn read_error(folder: &Path, error: DiskError) -> Error {
     }
 }
 
+/// Returns true if a call of the disk has failed. Unlike damage, that can pass.
+pub(super) fn is_disk_failure(error: &Error) -> bool {
+    error.message().contains(&DiskError::new(DiskErrorKind::Failed, "").to_string())
+}
+
 fn permission_error(folder: &Path, problem: &str, cause: &std::io::Error) -> Error {
     Error::unavailable(format!(
         "the data folder {} {problem}: {cause}; check the permissions of the folder and its files",

@@ -18,6 +18,7 @@ use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Change, Shapes, Version};
 use crate::core::types::error::{ErrorKind, Result};
 use crate::stores::engine::node::OpenNode;
+use crate::stores::engine::node_folders::is_disk_failure;
 use crate::stores::engine::supervised::PATIENCE;
 use crate::stores::store::{
     ChangeSource, NextChange, RaftStore, RawWallClock, ReadAhead, SavedStore, Watch, WatchCursor,
@@ -28,6 +29,8 @@ use crate::stores::store::{
 const PAUSE: Duration = Duration::from_millis(100);
 /// Length of the pause after a poll, as a multiple of the time that the poll took.
 const POLL_PAUSE_FACTOR: u32 = 4;
+/// Time for which a watch outlasts a disk on which the node fails to start.
+const DISK_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Source of changes, and its route. None stands for the files.
 type Opened = (Box<dyn ChangeSource>, Option<Arc<OpenNode>>);
@@ -104,6 +107,7 @@ impl Request {
     /// Opens the next source, however long the node takes to come back.
     async fn reopen(self) -> Result<Opened> {
         let after = self.query.after.unwrap_or(Version::BEGINNING);
+        let mut first_disk_failure = None;
         loop {
             match self.open().await {
                 Ok((source, _)) if source.position().is_none() && after != Version::BEGINNING => {
@@ -116,6 +120,13 @@ impl Request {
                 }
                 Err(_) if self.store.node.is_closed() => return Err(closed_error()),
                 Err(error) if error.retryable() && error.detail("reason").is_none() => {
+                    sleep(PAUSE).await
+                }
+                Err(error)
+                    if is_disk_failure(&error)
+                        && first_disk_failure.get_or_insert_with(Instant::now).elapsed()
+                            < DISK_PATIENCE =>
+                {
                     sleep(PAUSE).await
                 }
                 result => {
