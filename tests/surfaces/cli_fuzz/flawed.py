@@ -44,6 +44,8 @@ def header(record):
 
 
 def is_whole(record):
+    if flaw == "checks-only-the-ends":
+        return record.endswith(b"\n") and 0 not in record[:100] + record[-100:]
     if flaw == "no-checksum":
         return len(record) > 8 and len(record) - 8 >= int(record[:8], 16)
     return record[:8] == header(record[8:])

@@ -58,6 +58,15 @@ fn log_without_checksums_holds_until_appends_can_have_zeros() {
 }
 
 #[test]
+#[ignore = "needs seccomp and python3"]
+fn zeros_hit_the_middle_of_a_record() {
+    let (folder, options) = (tempdir().unwrap(), [UNTIL_FOUND, "--zeros"]);
+    let report = fuzz_flawed(&folder, "log checks-only-the-ends", &options, 1);
+    let log = fs::read(crashed_file(&report, "log")).unwrap();
+    assert!(log.contains(&0) && log.ends_with(b"\n"), "{report}");
+}
+
+#[test]
 #[ignore = "needs seccomp"]
 fn sqlite_with_its_defaults_rolls_back_its_last_commit() {
     let folder = tempdir().unwrap();

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use super::content::Gap;
 use crate::tools::fuzz::faults::{CrashState, Moment};
 
 /// With more kinds of syncs, the names of the files count as random.
@@ -16,13 +17,13 @@ pub struct Occasion {
     pub path: Option<PathBuf>,
     /// The kinds of the changes that the sync would commit.
     pub changes: BTreeSet<&'static str>,
-    /// True if the new data could be torn.
-    pub spans_pages: bool,
+    /// Number of pages that the new data touches. A plain append counts up to 3, anything else up to 2.
+    pub pages: u64,
 }
 
 impl Occasion {
     /// Returns the states of the first failures here. Those with a random part come several times.
-    fn states(&self) -> Vec<CrashState> {
+    fn states(&self) -> Vec<(CrashState, Option<Gap>)> {
         use CrashState::*;
         let names = self.changes.iter().map(|_| LostNames);
         let names = (!self.changes.is_empty())
@@ -30,8 +31,14 @@ impl Occasion {
             .into_iter()
             .flatten()
             .chain(names.skip(1));
-        let tears = 2 * (usize::from(self.changes.is_empty()) + usize::from(self.spans_pages));
-        names.chain([Zeros, TornWrites].into_iter().cycle().take(tears)).collect()
+        let gaps: &[_] = match (self.changes.is_empty(), self.pages) {
+            (false, 1) => &[],
+            (false, _) | (true, 1) => &[None],
+            (true, 2) => &[Some(Gap::Last), Some(Gap::First)],
+            (true, _) => &[Some(Gap::Inner), Some(Gap::Last)],
+        };
+        let tears = gaps.iter().flat_map(|gap| [(Zeros, *gap), (TornWrites, None)]);
+        names.map(|state| (state, None)).chain(tears).collect()
     }
 }
 
@@ -50,7 +57,7 @@ pub struct Aim {
 }
 
 struct Kind {
-    states: Vec<CrashState>,
+    states: Vec<(CrashState, Option<Gap>)>,
     cuts: usize,
     /// True if it was awaited in vain.
     is_rare: bool,
@@ -79,7 +86,7 @@ impl Aim {
     }
 
     /// Counts the failure at the sync that hangs, and returns the state whose turn it is, if any.
-    pub fn next_state(&mut self) -> Option<CrashState> {
+    pub fn next_state(&mut self) -> Option<(CrashState, Option<Gap>)> {
         let kind = self.kinds[usize::from(self.is_recovering)].get_mut(self.hit.as_ref()?)?;
         kind.cuts += 1;
         kind.states.get(kind.cuts - 1).copied()

@@ -17,6 +17,14 @@ pub const WHOLE: Range<u64> = 0..u64::MAX;
 pub const COPIED_BYTES_MAX: usize = 1 << 30;
 static ZEROS: [u8; PAGE as usize] = [0; PAGE as usize];
 
+/// The only page of an append that is lost. A record's header, body and end need different checks.
+#[derive(Clone, Copy)]
+pub enum Gap {
+    First,
+    Inner,
+    Last,
+}
+
 /// Clones share their bytes.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Content {
@@ -81,8 +89,13 @@ impl Content {
     /// Returns a random state between this content and a newer one.
     ///
     /// Each overwritten page is old or new, and an append survives up to the end of a page. With
-    /// `has_zeros`, pages within that part may be missing too.
-    pub fn torn_towards(&self, newer: &Self, has_zeros: bool) -> Self {
+    /// `has_zeros`, pages within that part may be missing too: the `gap`, or else any.
+    pub fn torn_towards(&self, newer: &Self, has_zeros: bool, gap: Option<Gap>) -> Self {
+        let lost_page = gap.map(|gap| match gap {
+            Gap::First => self.length / PAGE,
+            Gap::Inner => self.length / PAGE + 1,
+            Gap::Last => newer.length.saturating_sub(1) / PAGE,
+        });
         let mut torn = Self { length: self.length.max(newer.length), ..self.clone() };
         for &offset in BTreeSet::from_iter(self.chunks.keys().chain(newer.chunks.keys())) {
             if self.chunks.get(&offset) == newer.chunks.get(&offset) {
@@ -91,7 +104,12 @@ impl Content {
             let (mut chunk, new_chunk) = (self.chunk(offset), newer.chunk(offset));
             for start in (0..CHUNK).step_by(PAGE as usize) {
                 let is_appended = newer.length > self.length && offset + start + PAGE > self.length;
-                if is_appended && !has_zeros || fastrand::bool() {
+                let survives = match lost_page {
+                    _ if is_appended && !has_zeros => true,
+                    Some(lost) if is_appended => (offset + start) / PAGE != lost,
+                    _ => fastrand::bool(),
+                };
+                if survives {
                     let page = start as usize..(start + PAGE) as usize;
                     chunk[page.clone()].copy_from_slice(&new_chunk[page]);
                 }

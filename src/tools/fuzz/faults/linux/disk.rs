@@ -152,13 +152,15 @@ impl Disk {
         let is_idle = held.is_empty();
         journal.finish(held.into_iter().next().map(|(_, sync)| sync))?;
         // The plainest failure comes first, because its report is the easiest to read.
-        let planned = if earlier.is_some() { aim.next_state() } else { Some(CrashState::LostData) };
-        let state = match planned.unwrap_or_else(|| journal.random_state(is_idle)) {
+        let planned =
+            if earlier.is_some() { aim.next_state() } else { Some((CrashState::LostData, None)) };
+        let (state, gap) = planned.unwrap_or_else(|| (journal.random_state(is_idle), None));
+        let state = match state {
             CrashState::Zeros if !allows_zeros => CrashState::TornWrites,
             state => state,
         };
         let kinds_of_syncs = aim.coverage();
-        let (cut, mut images) = journal.crash(state)?;
+        let (cut, mut images) = journal.crash(state, gap)?;
         if let Some(earlier) = earlier.filter(|_| aim.is_recovering) {
             images.whole = earlier.whole;
         }

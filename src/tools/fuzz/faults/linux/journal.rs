@@ -17,7 +17,7 @@ use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use super::aim::Occasion;
 use super::calls::{Intent, Sync};
 use super::changes::{Change, Effect, Observer};
-use super::content::{COPIED_BYTES_MAX, Content, PAGE, WHOLE};
+use super::content::{COPIED_BYTES_MAX, Content, Gap, PAGE, WHOLE};
 use super::image::{EarlierNames, FileId, Image, Inode, walk};
 use crate::tools::fuzz::faults::{CrashState, PowerCut};
 
@@ -123,10 +123,11 @@ impl Journal {
             }),
             _ => 0..0,
         };
+        let pages = written.end.div_ceil(PAGE).saturating_sub(written.start / PAGE);
         Occasion {
             path: sync.inode().and_then(|inode| self.observer.place_of(inode)),
             changes: self.uncommitted.iter().map(|change| change.kind).collect(),
-            spans_pages: written.start / PAGE + 1 < written.end.div_ceil(PAGE),
+            pages: pages.clamp(1, if self.uncommitted.is_empty() { 3 } else { 2 }),
         }
     }
 
@@ -213,7 +214,7 @@ impl Journal {
     }
 
     /// Leaves the folder as a power failure would. No process may use it.
-    pub fn crash(mut self, state: CrashState) -> io::Result<(PowerCut, Images)> {
+    pub fn crash(mut self, state: CrashState, gap: Option<Gap>) -> io::Result<(PowerCut, Images)> {
         let mut cut = PowerCut { state, ..PowerCut::default() };
         let earlier = self.lose_changes(&mut cut);
         let (inodes, mut room) = (walk(&self.folder, &EarlierNames::new())?, COPIED_BYTES_MAX);
@@ -240,7 +241,7 @@ impl Journal {
                 CrashState::LostData | CrashState::LostNames => durable.clone(),
                 _ => {
                     // The other states have the cases in which a file keeps all or nothing.
-                    let tear = || durable.torn_towards(newest, state == CrashState::Zeros);
+                    let tear = || durable.torn_towards(newest, state == CrashState::Zeros, gap);
                     Some(tear()).filter(|it| it != newest && *it != durable).unwrap_or_else(tear)
                 }
             };

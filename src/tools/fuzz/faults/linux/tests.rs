@@ -78,7 +78,7 @@ impl Folder {
     /// Returns each file with a letter for each page, in which `_` stands for zeros.
     fn crash(mut self, state: CrashState) -> String {
         self.journal.finish(None).unwrap();
-        self.journal.crash(state).unwrap();
+        self.journal.crash(state, None).unwrap();
         let text = |(path, inode): (PathBuf, Inode)| {
             let letters =
                 fs::read(inode.access()).ok()?.chunks(PAGE as usize).map(|it| it[0]).collect();
