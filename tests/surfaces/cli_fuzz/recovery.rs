@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Stdio;
 
 use serde_json::Value as Json;
 use tempfile::{TempDir, tempdir};
 
 use super::{fuzz, plimsoll, redis};
-use crate::support::program::require;
+use crate::support::program::{self, require};
 
 const POWER: &str = "--promise=power-durability";
 /// A run ends at its violation. The long time is for bad luck on a busy machine.
@@ -64,6 +65,29 @@ fn zeros_hit_the_middle_of_a_record() {
     let report = fuzz_flawed(&folder, "log checks-only-the-ends", &options, 1);
     let log = fs::read(crashed_file(&report, "log")).unwrap();
     assert!(log.contains(&0) && log.ends_with(b"\n"), "{report}");
+}
+
+#[test]
+#[ignore = "needs seccomp and python3"]
+fn interrupt_in_the_check_of_a_late_loss_is_no_pass() {
+    require(&["python3"]);
+    let folder = tempdir().unwrap();
+    // The store loses everything once it has enough rounds to hold. Its control run interrupts.
+    let driver = r#"grep -q 'power failure [3-9]1' progress && rm -f "$1"/*
+if [ -d plimsoll-crash-* ] && mv id used; then kill -INT "$(cat used)"; sleep 5; fi
+exec python3 -S flawed.py "$1" log"#;
+    fs::write(folder.path().join("driver.sh"), driver).unwrap();
+    fs::write(folder.path().join("flawed.py"), include_str!("flawed.py")).unwrap();
+    let arguments = ["fuzz", "exec:sh driver.sh {dir}", "--mode=one", "--json", POWER, UNTIL_FOUND];
+    let mut command = program::plimsoll(&folder, &arguments);
+    command.stderr(fs::File::create(folder.path().join("progress")).unwrap());
+    let run = command.env("TMPDIR", folder.path()).stdout(Stdio::piped()).spawn().unwrap();
+    fs::write(folder.path().join("id"), run.id().to_string()).unwrap();
+
+    let report: Json = serde_json::from_slice(&run.wait_with_output().unwrap().stdout).unwrap();
+    let finding = &report["promises"]["power-durability"];
+    assert!(folder.path().join("used").exists(), "{finding}");
+    assert_eq!(finding["verdict"], "not tested", "{finding}");
 }
 
 #[test]

@@ -205,3 +205,30 @@ http.server.ThreadingHTTPServer(("127.0.0.1", {port}), Handler).serve_forever()"
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(text.contains("races: the time was over") && !text.contains("only 0 of"), "{output:?}");
 }
+
+#[test]
+#[ignore = "needs python3"]
+fn server_that_answers_everything_with_a_page_gets_no_verdict() {
+    require(&["python3"]);
+    let folder = tempdir().unwrap();
+    let server = r#"import http.server, sys
+class Handler(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    def do_GET(self):
+        self.rfile.read(int(self.headers["content-length"] or 0))
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}")
+    do_PUT = do_POST = do_DELETE = do_GET
+http.server.ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()"#;
+    fs::write(folder.path().join("server.py"), server).unwrap();
+    for (scheme, path, cause) in [
+        ("etcd", "", "is this etcd?"),
+        ("consul", "", "is this Consul?"),
+        ("http", "", "must return the body of the PUT"),
+        ("s3", "/bucket", "is this S3?"),
+    ] {
+        let port = free_ports(1);
+        let start = format!("--start=exec python3 server.py {port}");
+        let error = fuzz_error(&folder, &[&format!("{scheme}://127.0.0.1:{port}{path}"), &start]);
+        assert!(error.contains(cause), "{error}");
+    }
+}

@@ -166,7 +166,7 @@ impl Run {
             _ => vec![CrashBefore],
         };
         let store = call.store.map(|store| self.stores.models[store].kind);
-        // The first two pairs have both outcomes.
+        // The first two pairs have both outcomes, and the retries of an update depend on nothing else.
         let has_two = is_old || wait.is_retried && store == Some(Kind::Raft);
         for &(kind, outcome) in if has_two { &PAIRS[..2] } else { &PAIRS } {
             match (&call.operation, outcome) {

@@ -197,8 +197,10 @@ impl Bucket {
                  s3://HOST/BUCKET/FOLDER?addressing=virtual",
                 self.name
             )));
+        } else if probe.status().is_success() {
+            return self.check_is_no_web_page(http, &probe).await;
         } else if probe.status() != StatusCode::NOT_FOUND {
-            return if probe.status().is_success() { Ok(()) } else { Err(status_error(&probe)) };
+            return Err(status_error(&probe));
         }
         let location = match self.region.as_str() {
             FIRST_REGION => String::new(),
@@ -211,6 +213,27 @@ impl Bucket {
         let response = self.send_to_bucket(http, Method::PUT, "", location).await?;
         self.is_created_by_run.fetch_or(response.status().is_success(), Ordering::Relaxed);
         if response.status().is_success() { Ok(()) } else { Err(status_error(&response)) }
+    }
+
+    /// A console or a login answers every path with a page, which would look like a wrong value.
+    async fn check_is_no_web_page(
+        &self,
+        http: &mut HttpConnection,
+        list: &Response<Bytes>,
+    ) -> Result<()> {
+        if list.body().is_empty()
+            || String::from_utf8_lossy(list.body()).contains("ListBucketResult")
+        {
+            return Ok(());
+        }
+        let path = self.path_before_key() + "fuzz-probe";
+        let request = http.request(Method::GET, &path, String::new())?;
+        let absent = self.send(http, request).await?;
+        if !absent.status().is_success() {
+            return Ok(());
+        }
+        let answer = status_error(&absent);
+        Err(Error::invalid(format!("for an absent key, {}; is this S3?", answer.message())))
     }
 
     pub async fn delete_if_created(&self, http: &mut HttpConnection) -> Result<()> {
