@@ -8,6 +8,7 @@ use serde_json::Value as Json;
 use tempfile::{TempDir, tempdir};
 
 use super::{fuzz, plimsoll, redis};
+use crate::support::ports::free_ports;
 use crate::support::program::{self, require};
 
 const POWER: &str = "--promise=power-durability";
@@ -88,6 +89,49 @@ exec python3 -S flawed.py "$1" log"#;
     let finding = &report["promises"]["power-durability"];
     assert!(folder.path().join("used").exists(), "{finding}");
     assert_eq!(finding["verdict"], "not tested", "{finding}");
+}
+
+#[test]
+#[ignore = "needs python3"]
+fn kill_finds_a_late_write_behind_a_slow_network() {
+    require(&["python3"]);
+    let (folder, port) = (tempdir().unwrap(), free_ports(1));
+    // The server writes its file 40 ms after its answer, which then travels for 100 ms.
+    let server = r#"import asyncio, json, sys
+log = open(sys.argv[1] + "/log", "a+", 1)
+entries = dict(map(json.loads, open(log.name)))
+async def serve(reader, writer):
+    async for line in reader:
+        call = json.loads(line)
+        if call["op"] == "put":
+            entries[call["key"]] = call["value"]
+            record = json.dumps([call["key"], call["value"]]) + "\n"
+            asyncio.get_running_loop().call_later(0.04, log.write, record)
+        answer = {"ok": True} if call["op"] == "put" else {"value": entries.get(call["key"])}
+        writer.write(json.dumps(answer).encode() + b"\n")
+async def main():
+    await (await asyncio.start_server(serve, "127.0.0.1", int(sys.argv[2]))).serve_forever()
+asyncio.run(main())"#;
+    let driver = r#"import os, socket, sys, time
+input()
+print('{"delete": false, "timeout_ms": 3000}', flush=True)
+for line in sys.stdin:
+    time.sleep(0.1)
+    try:
+        with socket.create_connection(os.environ["PLIMSOLL_ENDPOINT"].split(":")) as server:
+            server.sendall(line.encode())
+            answer = server.makefile().readline().strip()
+    except OSError:
+        answer = ""
+    time.sleep(0.1)
+    print(answer or '{"error": "down"}', flush=True)"#;
+    fs::write(folder.path().join("server.py"), server).unwrap();
+    fs::write(folder.path().join("driver.py"), driver).unwrap();
+    let target = "exec:python3 -S driver.py";
+    let start = format!("--start=exec python3 server.py {{dir}} {port}");
+    let endpoint = format!("--endpoint=127.0.0.1:{port}");
+    let report = fuzz(&folder, &[target, &start, &endpoint, "--promise=durability"], 1);
+    assert!(report["failure"].to_string().contains("lost an acknowledged write"), "{report}");
 }
 
 #[test]

@@ -140,6 +140,7 @@ impl Report<'_> {
                 count(undecided)
             ));
         }
+        lines.extend(self.is_interrupted.then(|| "the run was interrupted".to_owned()));
         let not_tested = match self.not_tested().join(", ") {
             names if names.is_empty() => names,
             names => format!("; not tested: {names}"),

@@ -91,13 +91,13 @@ impl Crowd {
         &mut self,
         script: impl Fn(usize, &[Exchange]) -> Option<Request> + Send + Sync + 'static,
     ) -> Result<Vec<Vec<Exchange>>> {
-        self.together_with_pauses(Duration::ZERO, script).await
+        self.together_with_pauses(|_| Duration::ZERO, script).await
     }
 
     /// Like [`Self::together`], but each client pauses after each call.
     pub async fn together_with_pauses(
         &mut self,
-        pause: Duration,
+        pause: fn(&[Exchange]) -> Duration,
         script: impl Fn(usize, &[Exchange]) -> Option<Request> + Send + Sync + 'static,
     ) -> Result<Vec<Vec<Exchange>>> {
         let count = self.clients.len();
@@ -116,6 +116,7 @@ impl Crowd {
                         Ok(call) => calls.push(call),
                         Err(error) => return (turn, client, Err(error)),
                     }
+                    let pause = pause(&calls);
                     if !pause.is_zero() {
                         tokio::time::sleep(pause).await;
                     }

@@ -96,7 +96,7 @@ pub async fn cut_off(
         lock(&traffic).is_over = true;
         takeover
     };
-    let (calls, takeover) = tokio::join!(crowd.together_with_pauses(CALL_PAUSE, script), cut);
+    let (calls, takeover) = tokio::join!(crowd.together_with_pauses(|_| CALL_PAUSE, script), cut);
     let (calls, takeover) = (calls?, takeover?);
     faults.isolate(None)?;
     totals.end_fault("all servers reach each other again");

@@ -61,7 +61,8 @@ impl Stream {
             is_over: false.into(),
         });
         let shared = Arc::clone(&stream);
-        let writes = crowd.together(move |turn, calls| shared.next_request(turn, calls));
+        let writes = crowd
+            .together_with_pauses(stagger, move |turn, calls| shared.next_request(turn, calls));
         let crash = async {
             let crashed = crash(&stream).await;
             stream.stop();
@@ -164,6 +165,16 @@ impl Stream {
             _ => put(&key("-1"), value, create),
         }
     }
+}
+
+/// Returns the pause that brings a writer out of step with the others.
+///
+/// Writers in step leave a distant server idle whenever their answers arrive, which is when it crashes.
+fn stagger(calls: &[Exchange]) -> Duration {
+    // The first call also connects.
+    let [_, call] = calls else { return Duration::ZERO };
+    let round_trip = Duration::from_micros(call.answered_us.saturating_sub(call.sent_us));
+    round_trip.min(WAIT_TIME_MAX / 3).mul_f64(fastrand::f64())
 }
 
 /// Half of the keys are written only once, so that the store has old data.
