@@ -75,6 +75,12 @@ explore.test("[holds] increments count once", {faults = 2, without = {"crash", "
   assert(db:get("n") == 2)
 end)
 
+explore.test("[failed] an increment that has timed out is repeated", {faults = 2}, function(t)
+  t:actor("a", function() return db:increment("n") or db:increment("n") end)
+  t:run()
+  assert(db:get("n") ~= 2)
+end)
+
 explore.test("[holds] a memory store has no errors", function(t)
   twice(t, function() assert(cache:set("k", 1) == true) end)
 end)

@@ -140,7 +140,15 @@ impl Run {
     }
 
     fn add_faults(&self, ready: &[ActorId], bounds: Bounds, moves: &mut Vec<Move>) {
-        let ends = if bounds.without[PAUSE] { Vec::new() } else { self.ends_of_pauses() };
+        // An update passes an error on only after its timeout, so that takes two faults.
+        let may_time_out = self.faults.iter().sum::<u32>() + 1 < bounds.faults
+            && !self.rules.is_old
+            && ready
+                .iter()
+                .flat_map(|id| &self.actors[*id].waits)
+                .any(|wait| wait.is_retried && matches!(wait.call.operation, Operation::Read(_)));
+        let is_timed = self.is_timed || may_time_out;
+        let ends = if bounds.without[PAUSE] { Vec::new() } else { self.ends_of_pauses(is_timed) };
         moves.extend(ends.iter().map(|at_ms| Move::Pause(None, *at_ms)));
         // Without a timer of the others, the pause of one is an order and a pause of all.
         let has_timer = self.living().any(|id| self.wake_ms(id) > Some(self.stores.elapsed_ms));

@@ -70,7 +70,7 @@ impl Run {
     }
 
     /// Returns the times at which something changes that a paused actor may rely on.
-    pub(super) fn ends_of_pauses(&self) -> Vec<u64> {
+    pub(super) fn ends_of_pauses(&self, is_timed: bool) -> Vec<u64> {
         let (now_ms, locks) = (self.stores.elapsed_ms, &self.stores.locks);
         let mut ends = Vec::from_iter(self.stores.deadlines());
         for id in self.living() {
@@ -80,7 +80,7 @@ impl Run {
             ends.extend(held.map(|lock| now_ms + locks[lock].life_ms));
         }
         let longest_ms = self.rules.pause_ms_max;
-        ends.extend(self.is_timed.then_some(now_ms + longest_ms.unwrap_or(LONG_PAUSE_MS)));
+        ends.extend(is_timed.then_some(now_ms + longest_ms.unwrap_or(LONG_PAUSE_MS)));
         if let Some(longest_ms) = longest_ms {
             ends.iter_mut().for_each(|at_ms| *at_ms = (now_ms + longest_ms).min(*at_ms));
         }
