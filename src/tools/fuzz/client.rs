@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::driver::{
-    CONNECT_TIMEOUT, Capabilities, Connection, Driver, RETRY_PAUSE, is_answer, is_fatal,
-    is_lost_race, value_number, within,
+    Capabilities, Connection, Driver, Patience, RETRY_PAUSE, is_answer, is_fatal, is_lost_race,
+    value_number, within,
 };
 use super::program::{Action, Requirement, Step, Write};
 use super::promise::Promise;
@@ -141,6 +141,7 @@ pub struct Client {
     /// Number of writes of this client that may still take effect.
     pub unknown_outcomes: u64,
     pub call_timeout: Duration,
+    pub patience: Patience,
     /// True if other clients start their calls at the same moment.
     pub is_racing: bool,
     /// `HOST:PORT` of the client's endpoint, if it has a fixed one.
@@ -159,6 +160,7 @@ impl Client {
             number,
             unknown_outcomes: 0,
             call_timeout,
+            patience: Patience::default(),
             is_racing: false,
             endpoint: None,
             is_beside_server: false,
@@ -243,7 +245,7 @@ impl Client {
                     true => self.driver.connect_beside_server(self.number),
                     false => self.driver.connect(self.number),
                 };
-                let connected = within(CONNECT_TIMEOUT, connecting).await;
+                let connected = self.patience.wait(connecting).await;
                 self.connection
                     .insert(connected.map_err(|error| error.with_outcome(Outcome::None))?)
             }

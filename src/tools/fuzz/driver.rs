@@ -226,6 +226,7 @@ pub async fn wait_until_available(driver: &dyn Driver, has_started: bool) -> Res
     let request = Request::Get(Key::new("fuzz-probe")?);
     let deadline = Instant::now() + START_TIMEOUT;
     let (mut is_prepared, mut endpoint, mut reusable) = (!has_started, 0, None);
+    let mut patience = Patience::default();
     while endpoint < driver.capabilities().endpoints {
         let read = async {
             if !is_prepared {
@@ -238,7 +239,7 @@ pub async fn wait_until_available(driver: &dyn Driver, has_started: bool) -> Res
             };
             connection.execute(&request).await
         };
-        match within(CONNECT_TIMEOUT, read).await {
+        match patience.wait(read).await {
             Err(error) if !is_answer(&error) => {
                 if is_fatal(&error) || Instant::now() >= deadline {
                     return Err(error);
@@ -250,6 +251,22 @@ pub async fn wait_until_available(driver: &dyn Driver, has_started: bool) -> Res
         }
     }
     Ok(())
+}
+
+/// The time that connecting may take. It grows after a timeout, because a driver program that
+/// starts slowly would begin anew each time.
+#[derive(Default)]
+pub struct Patience {
+    pub has_timed_out: bool,
+}
+
+impl Patience {
+    pub async fn wait<T>(&mut self, connecting: impl Future<Output = Result<T>>) -> Result<T> {
+        let time = if self.has_timed_out { START_TIMEOUT } else { CONNECT_TIMEOUT };
+        let ended = within(time, async { Ok(connecting.await) }).await;
+        self.has_timed_out = ended.is_err();
+        ended?
+    }
 }
 
 /// Lets time pass on the clock that the store follows.

@@ -135,6 +135,22 @@ for line in sys.stdin:
 }
 
 #[test]
+#[ignore = "needs seccomp and python3"]
+fn driver_that_starts_slowly_after_a_crash_is_not_blamed() {
+    require(&["python3"]);
+    let folder = tempdir().unwrap();
+    // Each start that follows the first crash is slow, until one has got through.
+    let driver = r#"if grep -q fuzz- "$1/log" && [ ! -e slept ]; then
+    sleep 11 && touch slept
+fi 2>/dev/null
+exec python3 -S flawed.py "$1" log"#;
+    fs::write(folder.path().join("driver.sh"), driver).unwrap();
+    fs::write(folder.path().join("flawed.py"), include_str!("flawed.py")).unwrap();
+    fuzz(&folder, &["exec:sh driver.sh {dir}", "--mode=one", POWER], 0);
+    assert!(folder.path().join("slept").exists());
+}
+
+#[test]
 #[ignore = "needs seccomp"]
 fn sqlite_with_its_defaults_rolls_back_its_last_commit() {
     let folder = tempdir().unwrap();

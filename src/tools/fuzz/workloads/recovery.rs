@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use super::crowd::{Crowd, Stop};
 use super::losses::{self, Losses};
 use crate::core::types::error::{Error, Result};
-use crate::tools::fuzz::driver::is_breakdown;
+use crate::tools::fuzz::driver::{is_breakdown, wait_until_available};
 use crate::tools::fuzz::faults::{Injector, SECOND_ATTEMPT_PAUSE};
 use crate::tools::fuzz::promise::Promise;
 use crate::tools::fuzz::results::Crash;
@@ -40,6 +40,13 @@ pub async fn read_all(crowd: &mut Crowd, faults: &mut Injector) -> Result<Recove
         (_, Err(error)) | (Err(Stop::Failed(error)), _) => Breakdown::of_start(error)?.problem,
         (Err(Stop::Undecided(reason)), _) => reason,
     };
+    if crowd.clients.iter().any(|client| client.patience.has_timed_out)
+        && wait_until_available(&*crowd.driver, false).await.is_ok()
+    {
+        return Err(Error::unavailable(
+            "one client can connect, but not all in time; use a faster machine or driver",
+        ));
+    }
     Ok(Err(Breakdown { is_down: false, problem }))
 }
 
