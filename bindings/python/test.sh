@@ -8,7 +8,7 @@ cd "$(dirname "$0")"
 
 venv=$target/python
 pytest=pytest==9.2.0
-tools=(gevent==26.9.0 gunicorn==27.0.1 mypy==2.5.0 "$pytest" ruff==0.17.8 time-machine==3.6.0)
+tools=(freezegun==1.5.5 gevent==26.9.0 gunicorn==27.0.1 mypy==2.5.0 "$pytest" ruff==0.17.8 time-machine==3.6.0)
 if [ "$(cat "$venv/tools" 2>/dev/null)" != "${tools[*]}" ]; then
     python3 -m venv --clear "$venv"
     "$venv/bin/pip" install --quiet --disable-pip-version-check "${tools[@]}"

@@ -41,7 +41,8 @@ pub fn raise(failure: &Error) -> PyErr {
         return PySystemExit::new_err(());
     }
     Python::attach(|py| match error(py, failure) {
-        Ok(exception) => PyErr::from_value(exception.into_bound(py)),
+        // Unlike `from_value`, this keeps an exception that is under way as the `__context__`.
+        Ok(exception) => PyErr::from_type(exception.bind(py).get_type(), exception),
         Err(other) => other,
     })
 }

@@ -221,6 +221,31 @@ def test_clock_library_is_refused_and_leaves_the_real_clock():
     assert python(program).count("holds") == 2
 
 
+def test_frozen_clock_is_refused():
+    program = """
+        import freezegun, plimsoll, pytest
+        frozen, explored = freezegun.freeze_time("2020-01-01"), plimsoll.explore()
+        body = lambda t: (t.actor("a", t.step), t.run())
+        for test in frozen(explored(body)), explored(frozen(body)):
+            with pytest.raises(plimsoll.Undecided, match="replaced the clock"):
+                test()
+        explored(body)()
+    """
+    assert python(program).count("holds") == 1
+
+
+def test_error_in_finally_hides_no_assertion(db):
+    def work():
+        lock = db.lock("l", ttl=5)
+        try:
+            assert lock.is_held(), "lost"
+        finally:
+            lock.release()
+
+    with pytest.raises(AssertionError, match="lost"):
+        twice(work)
+
+
 def test_debugger_can_stop_in_a_replay():
     class Patient(bdb.Bdb):
         def user_line(self, frame):

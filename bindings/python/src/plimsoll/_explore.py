@@ -33,6 +33,7 @@ _BLOCKED_SECONDS, _ENDLESS_SECONDS = 2, 20
 # Calls that an actor may still try in its `finally` blocks when the run is over.
 _LATE_CALLS_MAX = 100
 _REPLAYS_MAX = 5
+_FROZEN = "freezegun has replaced the clock; leave it out, and let the virtual time pass with time.sleep"
 _start_thread, _seed = threading.Thread.start, random.Random.seed
 
 
@@ -88,6 +89,8 @@ class Run:
     def run(self) -> None:
         """Runs all actors to their end. Delayed writes have arrived when it returns."""
         __tracebackhide__ = True
+        if _virtual.is_frozen():
+            self._reject(_FROZEN)
         self._native.start_actors()
         self._check()
         self._pass_baton()
@@ -137,7 +140,7 @@ class Run:
         try:
             actor.result = main()
         except BaseException as caught:
-            error = None if isinstance(caught, SystemExit) and not caught.code else caught
+            error = None if isinstance(caught, SystemExit) and not caught.code else _failed_assertion(caught) or caught
         if self._is_over:
             _process.stray_threads.discard(threading.get_ident())
             return
@@ -252,6 +255,19 @@ def _explain(error: BaseException | None) -> str | None:
     return f"{line}{type(error).__name__}: {error}".splitlines()[0].removesuffix(": ")
 
 
+def _failed_assertion(error: BaseException | None) -> BaseException | None:
+    """Returns the assertion that the error of a store has replaced, as one in a `finally` block does."""
+    if not isinstance(error, Error) and not _injected_cause(error):
+        return None
+    seen = set()
+    while error is not None and id(error) not in seen:
+        if isinstance(error, AssertionError) or type(error).__name__ == "Failed":
+            return error
+        seen.add(id(error))
+        error = error.__context__
+    return None
+
+
 def _injected_cause(error: BaseException | None) -> Error | None:
     """Returns the error of a fault from which an exception was raised. An assertion has failed all the same."""
     seen = set()
@@ -287,6 +303,8 @@ def _search(
 ) -> tuple[str, str, BaseException | None]:
     """Returns the verdict, its text, and the exception of the last run."""
     __tracebackhide__ = True
+    if _virtual.is_frozen():
+        raise Undecided(f"{name}: {_FROZEN}")
     run, numbers = Run(native, looks), random.Random()
     stores: dict[tuple[Source, str], _native.Store] = {}
 

@@ -30,6 +30,11 @@ def is_debugged(frame: FrameType | None) -> bool:
     return False
 
 
+def is_frozen() -> bool:
+    """Returns whether freezegun is active. It replaces the class `datetime` in every module, also in this one."""
+    return datetime.__module__.startswith("freezegun")
+
+
 def _needs_reality(frame: FrameType | None) -> bool:
     if (frame and frame.f_globals.get("__name__", "").partition(".")[0] in _REAL) or is_debugged(frame):
         return True
