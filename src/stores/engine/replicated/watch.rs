@@ -104,7 +104,7 @@ impl Request {
         self.store.reading(open).await
     }
 
-    /// Opens the next source, however long the node takes to come back.
+    /// Opens the next source, however long the node takes to come back, unless its disk keeps failing.
     async fn reopen(self) -> Result<Opened> {
         let after = self.query.after.unwrap_or(Version::BEGINNING);
         let mut first_disk_failure = None;

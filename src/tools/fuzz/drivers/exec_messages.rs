@@ -77,7 +77,7 @@ impl Codec<'_> {
                 answer["items"].as_array()?.iter().map(|item| self.parse_listed_entry(item));
             // In many languages, `items and …` gives such a value for false.
             let is_false = [Json::Null, json!(0), json!(""), json!([])].contains(&answer["more"]);
-            let has_more = !is_false && answer["more"].as_bool()?;
+            let has_more = !is_false && (answer["more"] == 1 || answer["more"].as_bool()?);
             return Some(Ok(page_answer(items.collect::<Option<_>>()?, has_more)));
         }
 

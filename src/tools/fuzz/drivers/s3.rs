@@ -221,9 +221,7 @@ impl Bucket {
         http: &mut HttpConnection,
         list: &Response<Bytes>,
     ) -> Result<()> {
-        if list.body().is_empty()
-            || String::from_utf8_lossy(list.body()).contains("ListBucketResult")
-        {
+        if list.body().is_empty() || is_list(list) {
             return Ok(());
         }
         let path = self.path_before_key() + "fuzz-probe";
