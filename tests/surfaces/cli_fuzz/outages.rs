@@ -87,7 +87,8 @@ fn sqlite_with_a_log_needs_full_syncs_to_survive_a_power_failure() {
 fn redis_survives_a_power_failure_only_if_it_syncs_every_write() {
     require(&["redis-server"]);
     let folder = tempdir().unwrap();
-    let (url, start) = redis("--appendonly yes");
+    // With `everysec`, Redis answers before it writes while a sync lasts, so a kill can lose data.
+    let (url, start) = redis("--appendonly yes --appendfsync no");
     fuzz(&folder, &[&url, "--start", &format!("{start} --appendfsync always"), POWER], 0);
     let report = fuzz(
         &folder,
@@ -154,7 +155,7 @@ fn redis_cluster_is_set_up_and_loses_writes_in_a_partition() {
 #[ignore = "needs user namespaces and redis-server"]
 fn replica_that_lags_has_lost_nothing() {
     require(&["redis-server"]);
-    let primary = "--start=redis-server --protected-mode no --dir {dir} --appendonly yes --repl-diskless-sync-delay 2";
+    let primary = "--start=redis-server --protected-mode no --dir {dir} --appendonly yes --appendfsync no --repl-diskless-sync-delay 2";
     let replica = "--start=redis-server --protected-mode no --dir {dir} --replicaof 10.77.1.2 6379";
     let arguments = [
         "fuzz",

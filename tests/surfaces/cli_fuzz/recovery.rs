@@ -167,7 +167,7 @@ fn sqlite_with_its_defaults_rolls_back_its_last_commit() {
 #[ignore = "needs redis-server"]
 fn server_that_does_not_return_is_a_finding_unless_its_command_is_wrong() {
     require(&["redis-server"]);
-    let (folder, (url, start)) = (tempdir().unwrap(), redis("--appendonly yes"));
+    let (folder, (url, start)) = (tempdir().unwrap(), redis("--appendonly yes --appendfsync no"));
     let stale_lock =
         format!("--start=mkdir {{dir}}/lock || exit 3; trap : TERM; {start}; rmdir {{dir}}/lock");
     let report = fuzz(&folder, &[&url, &stale_lock, "--promise=durability", "--page=p.html"], 1);
