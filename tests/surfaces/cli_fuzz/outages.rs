@@ -90,6 +90,7 @@ fn redis_survives_a_power_failure_only_if_it_syncs_every_write() {
     // With `everysec`, Redis answers before it writes while a sync lasts, so a kill can lose data.
     let (url, start) = redis("--appendonly yes --appendfsync no");
     fuzz(&folder, &[&url, "--start", &format!("{start} --appendfsync always"), POWER], 0);
+    fuzz(&folder, &[&url, "--start", &format!("{start} --appendfsync everysec"), POWER], 1);
     let report = fuzz(
         &folder,
         &[&url, "--start", &start, POWER, "--promise=durability", "--report=bugs.md"],
