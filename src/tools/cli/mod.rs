@@ -20,6 +20,8 @@ mod check_history;
 mod delete;
 mod demo;
 mod external;
+#[cfg(target_os = "linux")]
+mod first_process;
 mod fuzz;
 mod inherited;
 mod init;
@@ -61,6 +63,10 @@ pub use inherited::capture as capture_inherited;
 /// Runs the command line of this process.
 #[must_use]
 pub fn main() -> ExitCode {
+    #[cfg(target_os = "linux")]
+    if let Some(code) = first_process::supervise() {
+        return ExitCode::from(code);
+    }
     // `sim` and `models` are separate programs, which parse their arguments themselves.
     if let Some(exit) = external::run_if_requested(std::env::args_os()) {
         return exit.report();

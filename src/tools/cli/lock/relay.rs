@@ -10,7 +10,7 @@ use std::os::fd::OwnedFd;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, getpgid, getpgrp, kill_process};
+use rustix::process::{Pid, Signal, getpid, kill_process};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -26,7 +26,7 @@ const WITNESS_PATIENCE: Duration = Duration::from_millis(200);
 
 pub(super) struct Relay {
     /// Process group of `plimsoll lock`.
-    group: Pid,
+    group: libc::pid_t,
     /// None if the system has no shell, or the witness was killed.
     witness: Option<Witness>,
     /// Signals of the group whose copy from `plimsoll lock` has not been dropped yet.
@@ -36,11 +36,17 @@ pub(super) struct Relay {
     was_asked_to_stop: bool,
 }
 
+/// Returns the group of a process. It is 0 if its leader is outside the container, which rustix rules out.
+#[allow(unsafe_code, reason = "the call only takes and returns a number")]
+fn group_of(process: Pid) -> libc::pid_t {
+    unsafe { libc::getpgid(process.as_raw_nonzero().get()) }
+}
+
 impl Relay {
     /// Starts the witness in the group of this process, and waits until it is ready.
     pub async fn start() -> Self {
         let mut relay = Self {
-            group: getpgrp(),
+            group: group_of(getpid()),
             witness: Witness::start().ok(),
             expected: BTreeSet::new(),
             witnessed: BTreeMap::new(),
@@ -81,7 +87,7 @@ impl Relay {
     }
 
     fn is_in_group(&self, process: Pid) -> bool {
-        getpgid(Some(process)) == Ok(self.group)
+        group_of(process) == self.group
     }
 
     /// Ends the witness. Returns true if a signal has asked the command to stop.
