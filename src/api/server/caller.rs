@@ -71,6 +71,8 @@ pub(super) struct WriteFields<'a> {
 
 /// State of a watch between two of its changes.
 struct OpenWatch {
+    /// The last position that the client has got.
+    reported: Option<Version>,
     watch: Watch,
     /// For a Raft store, the stores whose status shows whether the node still has a leader.
     cluster: Option<Stores>,
@@ -200,7 +202,8 @@ impl Caller {
             Error::new(ErrorKind::RateLimited, message).with_detail("limit", SERVER_WATCHES_MAX)
         })?;
         let store = self.store(store).await?;
-        let open = OpenWatch {
+        let mut open = OpenWatch {
+            reported: None,
             watch: store.watch(&query).await?,
             cluster: (store.backend() == Backend::KvRaft).then(|| self.stores.clone()),
             stopped: self.shared.stopped.clone(),
@@ -225,13 +228,22 @@ impl OpenWatch {
                 Err(unauthenticated("the token was removed or changed; watch again with a valid one"))
             }
             _ = self.stopped.changed() => {
+                // Other keys may have pushed the last reported position out of the history.
+                if self.watch.position() != self.reported {
+                    self.stopped.mark_changed();
+                    self.reported = self.watch.position();
+                    return Ok(self.reported.map(|revision| Change { revision, events: Vec::new() }));
+                }
                 Err(Error::unavailable("the server is stopping; resume the watch on another node"))
             }
             next = self.watch.next(Some(PROGRESS_PERIOD)) => next,
         };
         match next {
             Err(error) if error.kind() == ErrorKind::Timeout => {}
-            next => return next,
+            next => {
+                self.reported = self.watch.position();
+                return next;
+            }
         }
 
         // The watch may be quiet only because this node is cut off from the others.
@@ -245,8 +257,9 @@ impl OpenWatch {
         Ok(Some(self.progress()))
     }
 
-    fn progress(&self) -> Change {
-        let revision = self.watch.position().unwrap_or(Version::Unversioned);
+    fn progress(&mut self) -> Change {
+        self.reported = self.watch.position();
+        let revision = self.reported.unwrap_or(Version::Unversioned);
         Change { revision, events: Vec::new() }
     }
 }
