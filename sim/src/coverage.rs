@@ -50,7 +50,7 @@ situations! {
     MemberTellsFounder = "a node that waits to start a cluster learns of an existing one",
     JoinsInstead = "a node that waits to start a cluster joins an existing one",
     /// Nodes have agreed to start different clusters, so an operator must wipe their disks.
-    FoundersSplit = "nodes have pledged to start different clusters, and must start again",
+    FoundersSplit = "nodes have pledged to start different clusters",
     UnsyncedLost = "an unsynced batch is lost in a crash",
     UnsyncedSurvived = "an unsynced batch survives a crash",
     /// A process dies and leaves unsynced writes behind.

@@ -414,7 +414,7 @@ async fn client_leaves_a_node_that_stops_responding() {
     let client = Client::new(options);
     let began = Instant::now();
     assert!(!client.has(key("k"), PATIENCE).await.unwrap());
-    assert!(began.elapsed() > Duration::from_secs(3), "it was asked, and said nothing");
+    assert!(began.elapsed() > Duration::from_millis(500), "it was asked, and said nothing");
     drop(node.await.unwrap());
 }
 

@@ -416,14 +416,11 @@ async fn client_switches_from_a_node_that_does_not_serve() {
     for reason in ["not_joined", "clock", "removed", "superseded"] {
         let first = FalseNode::start(move |_, id, _| vec![refusal(id, reason)]).await;
         let second = FalseNode::start(|_, id, _| vec![stamped(id)]).await;
-        let client = client_of(&[&first, &second]);
-        let error = put(&client, "k").await.unwrap_err();
+        let error = put(&client_of(&[&first]), "k").await.unwrap_err();
         assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Some(Outcome::None)));
         assert!(error.retryable());
         assert_eq!(error.detail("reason"), Some(&reason.into()));
-        // Retries reach the second node once the client gives up on the first.
-        let again = async || put(&client, "k").await.ok();
-        eventually("the other node is asked", again).await;
+        put(&client_of(&[&first, &second]), "k").await.unwrap();
         assert_eq!(second.asked(), 1);
     }
     // An error that every node would return does not make the client switch nodes.
@@ -455,14 +452,11 @@ async fn client_waits_for_outstanding_responses_before_switching_nodes() {
     .await;
     let second = FalseNode::start(|_, id, _| vec![stamped(id)]).await;
     let client = client_of(&[&first, &second]);
-    put(&client, "k").await.unwrap_err();
-    tokio::time::sleep(Duration::from_millis(1_100)).await;
     let slow = tokio::spawn({
         let client = client.clone();
         async move { put(&client, "slow").await }
     });
     eventually("it is under way", async || held.lock().unwrap().map(drop)).await;
-    put(&client, "k").await.unwrap_err();
     let (other, slow) = tokio::join!(put(&client, "elsewhere"), slow);
     assert_eq!(slow.unwrap(), Ok(()), "the answer was waited for");
     assert_eq!((other, second.asked()), (Ok(()), 1));

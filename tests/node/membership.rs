@@ -82,15 +82,6 @@ async fn standby_replaces_a_killed_voter() {
     let (dead, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let dead_id = id_of(&nodes, dead).await;
     kill(&mut nodes, dead);
-    eventually("the leader says what it waits for", async || {
-        let status = leader_status(&nodes).await;
-        let away_ms = status.standings.get(&dead_id)?.away_ms?;
-        let waits_for = status.waits_for?;
-        assert!(away_ms < FAILURE_MS + 5_000, "{away_ms}");
-        let what = format!("n{dead} is unreachable");
-        (waits_for.contains(&what) && waits_for.contains("loses its vote in")).then_some(())
-    })
-    .await;
     write(nodes.handle(leader), "meanwhile", "v").await.unwrap();
     voters_are(&nodes, &[leader, other, 3], "the standby is in its place").await;
     let status = leader_status(&nodes).await;
@@ -98,7 +89,19 @@ async fn standby_replaces_a_killed_voter() {
     // It counts: another one may go.
     kill(&mut nodes, other);
     write(nodes.handle(3), "after", "v").await.unwrap();
+    eventually("the leader says what it waits for", async || {
+        let waits_for = leader_status(&nodes).await.waits_for?;
+        waits_for.contains(&format!("n{other} is unreachable and keeps its vote")).then_some(())
+    })
+    .await;
     start(&mut nodes, other).await;
+    eventually("the leader hears it again", async || {
+        let waits_for = leader_status(&nodes).await.waits_for.unwrap_or_default();
+        (!waits_for.contains("keeps its vote")).then_some(())
+    })
+    .await;
+    nodes.handle(other).read(PATIENCE).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(1)).await;
     // Back again it takes part with what it has, and votes once there is room.
     start(&mut nodes, dead).await;
     part_is(&nodes, dead, MemberRole::Standby, "it is a standby").await;

@@ -62,3 +62,39 @@ fn init_rejects_unusable_hosts_before_it_writes() {
 fn nodes_find_each_other_after_their_addresses_are_swapped() {
     run("cases", "nodes_find_each_other_after_their_addresses_are_swapped");
 }
+
+#[test]
+#[ignore = "needs python3, curl and OpenSSL 3"]
+fn nodes_and_clients_wait_for_a_slow_name_server() {
+    run("network", "nodes_and_clients_wait_for_a_slow_name_server");
+}
+
+#[test]
+#[ignore = "needs python3, curl and OpenSSL 3"]
+fn one_name_stands_for_all_nodes() {
+    run("network", "one_name_stands_for_all_nodes");
+}
+
+#[test]
+#[ignore = "needs python3, curl and OpenSSL 3"]
+fn large_values_cross_a_slow_link_once() {
+    run("network", "large_values_cross_a_slow_link_once");
+}
+
+#[test]
+#[ignore = "needs python3, curl and OpenSSL 3"]
+fn lock_learns_the_clock_bound() {
+    run("network", "lock_learns_the_clock_bound");
+}
+
+#[test]
+#[ignore = "needs python3, curl and OpenSSL 3"]
+fn quiet_stream_continues_after_a_restart() {
+    run("network", "quiet_stream_continues_after_a_restart");
+}
+
+#[test]
+#[ignore = "needs python3, curl and OpenSSL 3"]
+fn command_ends_at_sigterm_as_process_1() {
+    run("network", "command_ends_at_sigterm_as_process_1");
+}

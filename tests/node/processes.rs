@@ -41,7 +41,6 @@ enum Fault {
     Strand,
 }
 
-/// `Isolate` is the first, while each node still has a client that only writes. Clients leave a killed node for good.
 const FAULTS: [Fault; 7] = [
     Fault::Isolate,
     Fault::Kill,
@@ -106,8 +105,12 @@ fn history_stays_linearizable_while_processes_fail() {
     processes.run_all();
     processes.serves();
     let until = Instant::now() + Duration::from_secs(seconds);
-    let options = |number| processes.client_options(number % NODES);
-    let load = Load::start(runtime.handle(), 6, options);
+    // A client with a choice leaves an isolated node in time, so each node has a writer without one.
+    let options = |number| match number {
+        0 | 2 | 4 => processes.client_options_of(number % NODES),
+        _ => processes.client_options(number % NODES),
+    };
+    let load = Load::start(runtime.handle(), 7, options);
     let mut faults = 0;
     // A slow machine takes longer to choose leaders. Each fault occurs at least once nevertheless.
     while faults < FAULTS.len() || Instant::now() < until {

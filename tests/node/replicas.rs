@@ -236,7 +236,8 @@ async fn demoted_member_keeps_writes_accepted_while_partitioned() {
     put(nodes.handle(2).crdt(), ReplicaKind::Durable, "only here", "v").await.unwrap();
     nodes.stop(2).await;
     for place in 0..2 {
-        let options = NodeOptions { failure_timeout_ms: 3_000, ..nodes.options(place) };
+        let options =
+            NodeOptions { failure_timeout_ms: 3_000, voters_max: 2, ..nodes.options(place) };
         nodes.nodes[place] = Some(open_in(&nodes.data_dir(place), options).await);
     }
     eventually("it has lost its vote", async || {

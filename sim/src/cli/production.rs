@@ -6,6 +6,8 @@ use std::process::ExitCode;
 use clap::Parser;
 use plimsoll::explain::Page;
 use plimsoll::limits::simulated::ByLimit;
+#[cfg(deliberate_bugs)]
+use plimsoll::mutant;
 
 use super::failure::{Drawing, within_budget};
 use super::known_bugs::InvisibleBug;
@@ -16,7 +18,7 @@ use super::simulator::{
 };
 use super::totals::Outcome;
 use crate::limits;
-use crate::production::faults::FaultKind;
+use crate::production::faults::{FaultKind, Scenario};
 use crate::production::meetings::{self, Meetings};
 use crate::production::replica_checker::ReplicaCounts;
 use crate::production::run::has_automatic_membership;
@@ -50,30 +52,51 @@ const SEEDS_TO_COVER_DEMOTION: u64 = 60;
 struct Args {
     #[command(flatten)]
     options: Options,
-    /// Run only bare nodes with their clients, or only programs that embed the engine. By default
-    /// they take turns, and --seed runs nodes.
-    #[arg(long, value_parser = ["nodes", "programs"], conflicts_with = "replay")]
-    scenario: Option<String>,
+    /// The scenario to run. By default, nodes and programs take turns, and --seed runs nodes.
+    #[arg(long, conflicts_with = "replay")]
+    scenario: Option<Scenario>,
 }
 
 impl Args {
-    fn has_scenario(&self, has_programs: bool) -> bool {
-        match &self.scenario {
-            Some(name) => has_programs == (name == "programs"),
-            None => !has_programs || self.options.seed.is_none(),
+    fn has_scenario(&self, scenario: Scenario) -> bool {
+        match self.scenario {
+            Some(chosen) => scenario == chosen,
+            None if self.options.seed.is_some() => scenario == Scenario::Nodes,
+            None => scenario.has_random_faults() || self.options.mutants,
         }
     }
 
     fn jobs(&self) -> impl Iterator<Item = Schedule> + Send {
-        let of_seed = |seed| {
-            [false, true].map(|has_programs| Schedule { has_programs, ..Schedule::of_seed(seed) })
-        };
-        self.options.all_seeds().flat_map(of_seed).filter(|job| self.has_scenario(job.has_programs))
+        let of_seed =
+            |seed| Scenario::ALL.map(|scenario| Schedule { scenario, ..Schedule::of_seed(seed) });
+        self.options.all_seeds().flat_map(of_seed).filter(|job| self.has_scenario(job.scenario))
     }
+}
+
+/// Returns the deliberate bugs that a scenario must find.
+fn bugs_of(scenario: Scenario) -> Vec<&'static str> {
+    #[cfg(deliberate_bugs)]
+    return match scenario {
+        Scenario::Nodes => [mutant::NODE, mutant::REPLICAS, MEMBERSHIP_BUGS].concat(),
+        Scenario::Programs => mutant::PROGRAMS.to_vec(),
+        Scenario::Links => mutant::LINKS.to_vec(),
+        Scenario::Rollouts => mutant::ROLLOUTS.to_vec(),
+    };
+    #[cfg(not(deliberate_bugs))]
+    {
+        _ = scenario;
+        Vec::new()
+    }
+}
+
+/// Returns the name of a scenario in reports and in the names of files.
+const fn stem(scenario: Scenario) -> &'static str {
+    if matches!(scenario, Scenario::Nodes) { "madsim" } else { scenario.name() }
 }
 
 #[derive(Default)]
 struct Coverage {
+    runs_of_nodes: u64,
     runs_of_programs: u64,
     faults: BTreeMap<FaultKind, u64>,
     meetings: Meetings,
@@ -96,18 +119,12 @@ pub fn main(arguments: impl Iterator<Item = String>) -> ExitCode {
             let jobs = (1..=options.runs_max(Args::KIND)).zip(args.jobs());
             return judge(&args, || run_jobs(&args, jobs));
         }
-        #[cfg(deliberate_bugs)]
-        let (mut bugs, of_programs) = {
-            use plimsoll::mutant::{NODE, PROGRAMS, REPLICAS};
-            ([NODE, REPLICAS, MEMBERSHIP_BUGS, PROGRAMS].concat(), PROGRAMS)
-        };
-        #[cfg(not(deliberate_bugs))]
-        let (mut bugs, of_programs): (_, &[&str]) = (Vec::new(), &[]);
-        bugs.retain(|bug| args.has_scenario(of_programs.contains(bug)));
+        let scenarios = Scenario::ALL.into_iter().filter(|it| args.has_scenario(*it));
+        let bugs: Vec<_> = scenarios.flat_map(bugs_of).collect();
         Ok(search_for_bugs(&args, &bugs, |bug| {
             // Only some seeds let the leader change the membership, and so run a bug in that code.
             let runs_bug = move |job: &Schedule| {
-                job.has_programs == of_programs.contains(&bug)
+                bugs_of(job.scenario).contains(&bug)
                     && (!MEMBERSHIP_BUGS.contains(&bug) || has_automatic_membership(job.seed))
             };
             (args.jobs().filter(runs_bug), "")
@@ -133,18 +150,14 @@ impl Simulator for Args {
 
     fn name(job: &Schedule) -> String {
         let replay = if job.faults.is_some() { "the schedule of " } else { "" };
-        format!(
-            "{replay}seed {} of {}",
-            job.seed,
-            if job.has_programs { "programs" } else { "madsim" }
-        )
+        format!("{replay}seed {} of {}", job.seed, stem(job.scenario))
     }
 
     fn arguments(&self, job: &Schedule) -> String {
         match job.faults {
             Some(_) => self.options.replay_argument(),
-            None if job.has_programs => format!("--seed {} --scenario programs", job.seed),
-            None => format!("--seed {}", job.seed),
+            None if job.scenario == Scenario::Nodes => format!("--seed {}", job.seed),
+            None => format!("--seed {} --scenario {}", job.seed, job.scenario.name()),
         }
     }
 
@@ -165,10 +178,11 @@ impl Simulator for Args {
 
     fn outcome(report: &Report) -> Outcome<'_> {
         let is_weak = report.result.as_ref().is_ok_and(|summary| {
-            report.fault_counts.is_empty()
+            (report.fault_counts.is_empty() && report.schedule.scenario.has_random_faults())
                 || summary.operations == 0
                 || summary.definite * 2 < summary.operations
-                || (!report.schedule.has_programs && report.replica_counts.tests_too_little())
+                || (report.schedule.scenario == Scenario::Nodes
+                    && report.replica_counts.tests_too_little())
         });
         Outcome {
             result: &report.result,
@@ -184,6 +198,7 @@ impl Simulator for Args {
         let violation = report.result.clone().err();
         let shrunk = violation
             .as_ref()
+            .filter(|_| job.scenario.has_random_faults())
             .and_then(|_| within_budget(&self.options, |it| shrink(&report.schedule, it)));
         let schedule = shrunk.as_ref().map_or(&report.schedule, |(schedule, _)| schedule);
         let mut page = runner::in_new_thread(self.options.mutant.as_deref(), || draw(schedule));
@@ -193,7 +208,7 @@ impl Simulator for Args {
                 (Some((name.to_string(), sentence.to_string())), details.clone());
         }
         let suffix = if job.faults.is_some() { "-replayed" } else { "" };
-        let stem = if job.has_programs { "programs" } else { "madsim" };
+        let stem = stem(job.scenario);
         Drawing {
             name: Self::name(job),
             file_stem: format!("{stem}-{}{suffix}", job.seed),
@@ -211,7 +226,8 @@ impl Simulator for Args {
         for (kind, count) in &report.fault_counts {
             *coverage.faults.entry(*kind).or_default() += count;
         }
-        coverage.runs_of_programs += u64::from(report.schedule.has_programs);
+        coverage.runs_of_nodes += u64::from(report.schedule.scenario == Scenario::Nodes);
+        coverage.runs_of_programs += u64::from(report.schedule.scenario == Scenario::Programs);
         coverage.meetings.extend(&report.meetings);
         coverage.replicas.add(&report.replica_counts);
         coverage.demoted_voters += report.demoted_voters;
@@ -221,13 +237,13 @@ impl Simulator for Args {
     fn print_coverage(&self, coverage: &Coverage, runs: u64) -> Vec<String> {
         let count = |kind| coverage.faults.get(&kind).copied().unwrap_or(0);
         let kinds = FaultKind::all().filter(|kind| {
-            [false, true]
+            Scenario::ALL
                 .into_iter()
                 .any(|it| self.has_scenario(it) && FaultKind::of_scenario(it).any(|it| it == *kind))
         });
-        let runs_of_nodes = runs - coverage.runs_of_programs;
+        let runs_of_nodes = coverage.runs_of_nodes;
         let counts = kinds.map(|kind| format!("{} {}", kind.as_str(), count(kind)));
-        if !self.options.json {
+        if !self.options.json && self.scenario.is_none_or(Scenario::has_random_faults) {
             println!("faults: {}", counts.collect::<Vec<_>>().join(", "));
         }
         if !self.options.json && runs_of_nodes > 0 {
@@ -254,7 +270,9 @@ impl Simulator for Args {
         // A few seeds may miss a rare fault by chance.
         let is_enough = |runs, seeds| runs >= if self.options.coverage { 1 } else { seeds };
         let is_expected_after = |seeds| is_enough(runs_of_nodes, seeds);
-        let expected = [(false, runs_of_nodes), (true, coverage.runs_of_programs)].into_iter();
+        let expected =
+            [(Scenario::Nodes, runs_of_nodes), (Scenario::Programs, coverage.runs_of_programs)]
+                .into_iter();
         let expected = expected.filter(|(_, runs)| is_enough(*runs, SEEDS_TO_COVER_ALL_FAULTS));
         let missing =
             expected.flat_map(|it| FaultKind::of_scenario(it.0)).filter(|kind| count(*kind) == 0);

@@ -144,8 +144,13 @@ const PROGRAM_RATES: &[(FaultKind, u32)] = &[
     (FaultKind::EmptyFounder, 1_500),
 ];
 
-fn usual_rates(has_programs: bool) -> Vec<(FaultKind, u32)> {
-    let rates = if has_programs { PROGRAM_RATES } else { USUAL_RATES };
+fn usual_rates(scenario: Scenario) -> Vec<(FaultKind, u32)> {
+    let rates = match scenario {
+        Scenario::Nodes => USUAL_RATES,
+        Scenario::Programs => PROGRAM_RATES,
+        // The seed alone decides what happens in these.
+        Scenario::Links | Scenario::Rollouts => return Vec::new(),
+    };
     rates.iter().copied().filter(|(_, rate)| *rate > 0).collect()
 }
 
@@ -156,8 +161,8 @@ impl FaultKind {
     }
 
     /// Returns the kinds of one of the two scenarios.
-    pub fn of_scenario(has_programs: bool) -> impl Iterator<Item = Self> {
-        usual_rates(has_programs).into_iter().map(|(kind, _)| kind)
+    pub fn of_scenario(scenario: Scenario) -> impl Iterator<Item = Self> {
+        usual_rates(scenario).into_iter().map(|(kind, _)| kind)
     }
 }
 
@@ -171,7 +176,7 @@ impl FaultRates {
     ///
     /// Each chosen kind gets 30 % to 200 % of its usual rate.
     pub fn draw(rng: &mut Rng) -> Self {
-        Self(draw_rates(&usual_rates(false), rng))
+        Self(draw_rates(&usual_rates(Scenario::Nodes), rng))
     }
 
     pub fn draw_for_programs(rng: &mut Rng) -> Self {
@@ -187,5 +192,35 @@ impl FaultRates {
             }
         }
         faults
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Scenario {
+    /// Bare nodes with their clients, under random faults
+    #[default]
+    Nodes,
+    /// Programs that embed the engine, under random faults
+    Programs,
+    /// A cluster on a slow network
+    Links,
+    /// A cluster whose nodes an orchestrator restarts and replaces
+    Rollouts,
+}
+
+impl Scenario {
+    pub const ALL: [Self; 4] = [Self::Nodes, Self::Programs, Self::Links, Self::Rollouts];
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Nodes => "nodes",
+            Self::Programs => "programs",
+            Self::Links => "links",
+            Self::Rollouts => "rollouts",
+        }
+    }
+
+    pub const fn has_random_faults(self) -> bool {
+        matches!(self, Self::Nodes | Self::Programs)
     }
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::faults::FaultKind;
+use super::faults::{FaultKind, Scenario};
 
 /// A method and its options. `tests/docs/simulated_calls.rs` checks that no method is missing.
 pub(super) type Call = (&'static str, &'static [&'static str]);
@@ -79,7 +79,7 @@ pub(crate) fn missing(meetings: &Meetings) -> (usize, Vec<String>) {
         let lists = [READS, WRITES, RAFT_WRITES, CONTENDED];
         for (method, options) in lists[..if store == StoreKind::Raft { 4 } else { 2 }].concat() {
             for &option in options {
-                let faults = FaultKind::of_scenario(true)
+                let faults = FaultKind::of_scenario(Scenario::Programs)
                     .filter(|fault| !meetings.contains(&(store, method, option, *fault)));
                 let faults = Vec::from_iter(faults.map(FaultKind::as_str)).join(", ");
                 count += 1;

@@ -8,8 +8,9 @@
 //!
 //! Each module imports only those that come after it in this list:
 //! - `programs` is the scenario of that name, in which processes embed the engine.
+//! - `service` has the scenarios `links` and `rollouts`, in which every call must succeed.
 //! - `run` simulates one seed of the scenario `nodes`, from the start of the cluster to the final
-//!   checks. Both end in a `report`.
+//!   checks. All end in a `report`.
 //! - `replica_clients` and `replica_calls` carry the operations of [`crate::replica_workload`] to
 //!   the CRDT replicas.
 //! - `remote_clients` use the shipped client.
@@ -23,7 +24,8 @@
 //! - `schedule` holds the faults of one run.
 //! - `faults` lists the kinds of faults and their rates, and `membership` the rules for voters.
 //! - `runtime` creates processes and tells the simulated time.
-//! - `proxy` forwards the connections between hosts and from clients to hosts.
+//! - `proxy` forwards the connections between hosts and from clients to hosts, over a slow `wire`
+//!   if the scenario has one.
 //!
 //! Each source of randomness mixes a *salt* of its own into the seed, so that its choices do not
 //! depend on those of the other sources.
@@ -54,7 +56,9 @@ mod report;
 pub(crate) mod run;
 mod runtime;
 pub(crate) mod schedule;
+mod service;
 mod state;
+mod wire;
 
 #[doc(hidden)]
 pub use crate::heap::CountingAllocator;
@@ -62,6 +66,7 @@ pub use crate::old_names::production_cli as cli;
 pub(crate) use report::Report;
 
 use event_log::EventLog;
+use faults::Scenario;
 use schedule::Schedule;
 
 /// Runs one simulation from its seed or its recorded faults.
@@ -83,8 +88,9 @@ pub(crate) fn draw(schedule: &Schedule) -> plimsoll::explain::Page {
 }
 
 fn run_scenario(schedule: &Schedule, event_log: EventLog) -> Report {
-    match schedule.has_programs {
-        true => programs::run(schedule, event_log),
-        false => run::run(schedule, event_log, |_| {}),
+    match schedule.scenario {
+        Scenario::Nodes => run::run(schedule, event_log, |_| {}),
+        Scenario::Programs => programs::run(schedule, event_log),
+        Scenario::Links | Scenario::Rollouts => service::run(schedule, event_log),
     }
 }

@@ -13,7 +13,8 @@
 //! - It *truncates* a connection: the connection closes after a number of bytes, possibly in the
 //!   middle of a message.
 //!
-//! The simulated network adds latencies, and can block all traffic of a host.
+//! The simulated network adds latencies, and can block all traffic of a host. A host can also be
+//! behind a slow [`Wire`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,8 +23,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, sleep, sleep_until};
 
+use super::wire::Wire;
 use crate::names::NodeName;
 
 /// Endpoint (id in the simulated network) of the first Raft client. Lower ids belong to hosts.
@@ -109,6 +112,7 @@ struct ProxyState {
     silence_counts: BTreeMap<Endpoint, u64>,
     /// Address of the process that has the ports of a host, if several run there.
     redirections: BTreeMap<Endpoint, IpAddr>,
+    wires: BTreeMap<Endpoint, Wire>,
 }
 
 /// Injected fault that lets `remaining_bytes` more bytes pass over a network link, and then closes
@@ -133,6 +137,14 @@ impl Proxy {
             *self.lock().cut_counts.entry(link).or_default() += 1;
         }
         self.0.faults_changed.notify_waiters();
+    }
+
+    pub fn set_wire(&self, endpoint: Endpoint, wire: Wire) {
+        self.lock().wires.insert(endpoint, wire);
+    }
+
+    pub fn with_wire<T>(&self, endpoint: Endpoint, act: impl FnOnce(&mut Wire) -> T) -> Option<T> {
+        self.lock().wires.get_mut(&endpoint).map(act)
     }
 
     pub fn silence(&self, endpoint: Endpoint) {
@@ -214,6 +226,12 @@ impl Proxy {
         link: Link,
         host_address: SocketAddr,
     ) {
+        // The handshake of TCP takes a round trip.
+        for end in [link.to, link.from] {
+            if let Some(delay) = self.with_wire(end, |wire| wire.delay) {
+                sleep(delay).await;
+            }
+        }
         let ip = self.lock().redirections.get(&link.to).copied().unwrap_or(host_address.ip());
         let Ok(mut outgoing) = TcpStream::connect((ip, host_address.port())).await else { return };
         let (incoming_reader, incoming_writer) = split(&mut incoming);
@@ -246,6 +264,9 @@ impl Proxy {
         mut writer: impl AsyncWrite + Unpin,
         link: Link,
     ) {
+        if self.lock().wires.contains_key(&link.to) {
+            return self.forward_over_wire(reader, writer, link).await;
+        }
         let mut buffer = vec![0; CHUNK_BYTES];
         loop {
             let Ok(received_len) = reader.read(&mut buffer).await else { return };
@@ -270,6 +291,52 @@ impl Proxy {
 
         // We are ending the stream early. Try to deliver the bytes that are still buffered.
         let _ = writer.flush().await;
+    }
+
+    async fn forward_over_wire(
+        &self,
+        mut reader: impl AsyncRead + Unpin,
+        mut writer: impl AsyncWrite + Unpin,
+        link: Link,
+    ) {
+        // Even a sleep until a past time lasts a millisecond.
+        let reach = |time| async move {
+            if time > Instant::now() {
+                sleep_until(time).await;
+            }
+        };
+        let (packets, mut in_flight) = mpsc::unbounded_channel();
+        let send = async move {
+            let mut buffer = vec![0; CHUNK_BYTES];
+            while let Ok(mut length @ 1..) = reader.read(&mut buffer).await {
+                // TCP fills a packet with the next message that waits.
+                tokio::select! {
+                    biased;
+                    Ok(more) = reader.read(&mut buffer[length..]) => length += more,
+                    () = async {} => {}
+                }
+                self.wait_while_blocked(link).await;
+                let times = self.with_wire(link.to, |wire| wire.carry(length));
+                let (next_packet, arrival) = times.expect("a wire is never removed");
+                _ = packets.send((arrival, buffer[..length].to_vec()));
+                reach(next_packet).await;
+            }
+            drop(packets);
+            std::future::pending().await
+        };
+        let deliver = async {
+            while let Some((arrival, packet)) = in_flight.recv().await {
+                reach(arrival).await;
+                if write_and_flush(&mut writer, &packet).await.is_err() {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = deliver => {}
+            () = send => {}
+        }
     }
 
     /// Waits until bytes may pass over a link.

@@ -7,7 +7,7 @@
 //! slot 147: kill node=n1 seed=52e592b78170be39
 //! ```
 //!
-//! The line `scenario programs` selects that scenario.
+//! A line such as `scenario programs` selects another scenario than `nodes`.
 //!
 //! The first seed gives the settings, the clients and the order of the tasks. Each fault has a seed
 //! of its own for its details, so that it stays the same without the faults before it.
@@ -15,14 +15,15 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::faults::FaultKind;
+use clap::ValueEnum as _;
+
+use super::faults::{FaultKind, Scenario};
 use crate::choices::{MADSIM_HEADER, content_lines};
 use crate::names::{NodeName, parse_node};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Schedule {
-    /// True for the scenario `programs`, and false for `nodes`.
-    pub has_programs: bool,
+    pub scenario: Scenario,
     pub seed: u64,
     /// Time after which all faults end, or None if the seed decides.
     pub duration_ms: Option<u64>,
@@ -48,8 +49,8 @@ impl Schedule {
 impl fmt::Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{MADSIM_HEADER}\nseed {}", self.seed)?;
-        if self.has_programs {
-            writeln!(f, "scenario programs")?;
+        if self.scenario != Scenario::Nodes {
+            writeln!(f, "scenario {}", self.scenario.name())?;
         }
         if let Some(duration_ms) = self.duration_ms {
             writeln!(f, "duration_ms {duration_ms}")?;
@@ -70,10 +71,10 @@ impl FromStr for Schedule {
             return Err(format!("a schedule of madsim must begin with `{MADSIM_HEADER}`"));
         }
         let (mut seed, mut duration_ms, mut faults) = (None, None, Vec::new());
-        let mut has_programs = false;
+        let mut scenario = Scenario::Nodes;
         let mut parse = |line: &str| {
             match line.split_whitespace().collect::<Vec<_>>()[..] {
-                ["scenario", "programs"] => has_programs = true,
+                ["scenario", name] => scenario = Scenario::from_str(name, false).ok()?,
                 ["seed", number] => seed = Some(number.parse().ok()?),
                 ["duration_ms", number] => duration_ms = Some(number.parse().ok()?),
                 ["slot", slot, kind, node, seed] => faults.push(Fault {
@@ -92,12 +93,12 @@ impl FromStr for Schedule {
             ));
         }
         let is_foreign =
-            |fault: &&Fault| FaultKind::of_scenario(has_programs).all(|it| it != fault.kind);
+            |fault: &&Fault| FaultKind::of_scenario(scenario).all(|it| it != fault.kind);
         if let Some(fault) = faults.iter().find(is_foreign) {
             return Err(format!("this scenario has no fault {}", fault.kind.as_str()));
         }
         Ok(Self {
-            has_programs,
+            scenario,
             seed: seed.ok_or("the line `seed N` is missing")?,
             duration_ms,
             faults: Some(faults),

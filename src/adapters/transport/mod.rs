@@ -40,12 +40,14 @@ mod error;
 mod greeting;
 mod handshake;
 pub(crate) mod local;
+mod names;
 mod receiver;
 mod record;
 mod secret;
 mod sender;
 mod socket;
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::io::{ReadHalf, WriteHalf, split};
@@ -57,6 +59,8 @@ use crate::core::kv::{FIRST_FORMAT, NEWEST_FORMAT};
 pub use error::TransportError;
 pub use greeting::{Greeting, Role};
 pub use handshake::{initiate, respond};
+pub(crate) use names::Names;
+pub(crate) use receiver::Arrival;
 pub use receiver::FrameReceiver;
 pub use secret::{Secret, SecretError};
 pub use sender::FrameSender;
@@ -86,16 +90,19 @@ pub(crate) type Formats = std::ops::RangeInclusive<u8>;
 /// Every format version that this release knows.
 pub(crate) const ALL_FORMATS: Formats = FIRST_FORMAT..=NEWEST_FORMAT;
 
+/// First format version in which a node confirms the bytes that it receives.
+pub(crate) const RECEIPTS_FORMAT: u8 = 4;
+
 /// Time limits of a connection to a peer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TimeLimits {
-    /// Timeout of the whole attempt to connect, including the handshake.
+    /// Timeout of the whole attempt to connect, with the handshake, but without the name lookup.
     pub attempt: Duration,
     /// Timeout for opening a TCP connection to one IP address of the peer.
     pub dial: Duration,
     /// Time after which the operating system closes a connection if the peer does not acknowledge
     /// data. None means the default of the system, about 15 minutes. Only Linux and Android support
-    /// this.
+    /// this. It applies only to peers that are older than [`RECEIPTS_FORMAT`].
     pub unacknowledged: Option<Duration>,
 }
 
@@ -123,7 +130,17 @@ pub async fn connect(
         // A program that matches the frames for clients must not get a kind that it doesn't expect.
         Role::Client => FIRST_FORMAT..=FIRST_FORMAT,
     };
-    connect_within(TimeLimits::overall(timeout), formats, address, secret, greeting).await
+    let (limits, names) = (TimeLimits::overall(timeout), Names::default());
+    within(timeout, connect_within(limits, formats, &names, address, secret, greeting)).await
+}
+
+async fn within(
+    timeout: Duration,
+    connection: impl Future<Output = Result<Connection, TransportError>>,
+) -> Result<Connection, TransportError> {
+    let after_ms = timeout.as_millis() as u64;
+    let timed_out = TransportError::Timeout { doing: "connecting to the peer", after_ms };
+    tokio::time::timeout(timeout, Box::pin(connection)).await.unwrap_or(Err(timed_out))
 }
 
 /// Connects like [`connect`], with separate timeouts, and in the newest format that the peer knows.
@@ -133,15 +150,16 @@ pub async fn connect(
 pub(crate) async fn connect_within(
     limits: TimeLimits,
     formats: Formats,
+    names: &Names,
     address: &str,
     secret: &Secret,
     greeting: &Greeting,
 ) -> Result<Connection, TransportError> {
-    let timeout = limits.attempt;
+    let (timeout, found) = (limits.attempt, &names.resolve(address).await?);
     let connect_in = |format, key| async move {
         let secret = &Secret::from_bytes(key);
-        let stream = dial(address, limits).await?;
-        if let Some(limit) = limits.unacknowledged {
+        let stream = dial(address, found, limits).await?;
+        if let Some(limit) = limits.unacknowledged.filter(|_| format < RECEIPTS_FORMAT) {
             // Systems without this option only take longer to detect a dead connection.
             _ = socket::limit_unacknowledged(&stream, limit);
         }
@@ -165,9 +183,7 @@ pub(crate) async fn connect_within(
         }
         Err(TransportError::Secret)
     };
-    let after_ms = timeout.as_millis() as u64;
-    let timed_out = TransportError::Timeout { doing: "connecting to the peer", after_ms };
-    tokio::time::timeout(timeout, connection).await.unwrap_or(Err(timed_out))
+    within(timeout, connection).await
 }
 
 /// Performs the handshake on an incoming TCP connection.
@@ -194,24 +210,22 @@ pub async fn turn_away(stream: TcpStream, timeout: Duration) {
 }
 
 /// Opens a TCP connection to the first address of `host:port` that accepts one.
-async fn dial(address: &str, limits: TimeLimits) -> Result<TcpStream, TransportError> {
-    let unresolved = |why: String| TransportError::Address { address: address.to_owned(), why };
-    let found = tokio::net::lookup_host(address).await;
-    let found: Vec<_> = found.map_err(|error| unresolved(error.to_string()))?.collect();
+async fn dial(
+    address: &str,
+    found: &[SocketAddr],
+    limits: TimeLimits,
+) -> Result<TcpStream, TransportError> {
     let timeout = limits.dial.min(limits.attempt / found.len().max(1) as u32);
-    let mut last_error = None;
-    for ip_address in found {
+    let mut last_error = String::new();
+    for &ip_address in found {
         let why = match tokio::time::timeout(timeout, TcpStream::connect(ip_address)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no response within {} ms", timeout.as_millis()),
         };
-        last_error = Some(format!("{ip_address}: {why}"));
+        last_error = format!("{ip_address}: {why}");
     }
-    match last_error {
-        Some(why) => Err(TransportError::Unreachable { address: address.to_owned(), why }),
-        None => Err(unresolved("the name has no IP address".to_owned())),
-    }
+    Err(TransportError::Unreachable { address: address.to_owned(), why: last_error })
 }
 
 /// Returns the halves of a TCP connection that sends each flushed frame at once, even a small one.

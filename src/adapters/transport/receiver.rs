@@ -6,10 +6,12 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadHalf};
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 use super::decode::FrameDecoder;
 use super::error::TransportError;
@@ -19,6 +21,8 @@ use crate::core::types::limits::FRAME_BYTES_MAX;
 
 const READ_BYTES_MIN: usize = 16 << 10;
 const READ_BYTES_MAX: usize = 256 << 10;
+/// Time for which frames must arrive in parts before the connection counts as slow.
+const SLOW_AFTER: Duration = Duration::from_millis(100);
 
 /// Receives frames from the peer of a [`Connection`](super::Connection).
 #[derive(Debug)]
@@ -37,6 +41,18 @@ pub struct FrameReceiver<R = ReadHalf<TcpStream>> {
     frames: VecDeque<Bytes>,
     /// Reason why the connection has ended, or None while it is open.
     close_reason: Option<CloseReason>,
+    /// While each read ends within a frame: the time of the next [`Arrival::Slow`].
+    slow_at: Option<Instant>,
+    /// True if the last read has found the connection slow, and the caller does not know yet.
+    is_slow: bool,
+}
+
+/// Result of waiting for a frame.
+pub(crate) enum Arrival {
+    Frame(Bytes),
+    /// Bytes arrive, but more slowly than the peer sends them. This repeats while it lasts.
+    Slow,
+    Closed,
 }
 
 /// Reason why no further data arrives on a connection.
@@ -59,6 +75,8 @@ impl<R: AsyncRead + Unpin> FrameReceiver<R> {
             decoder: FrameDecoder::default(),
             frames: VecDeque::new(),
             close_reason: None,
+            slow_at: None,
+            is_slow: false,
         }
     }
 
@@ -78,12 +96,35 @@ impl<R: AsyncRead + Unpin> FrameReceiver<R> {
         bytes_max: usize,
     ) -> Result<Option<Bytes>, TransportError> {
         loop {
+            match self.arrival(bytes_max).await? {
+                Arrival::Frame(frame) => return Ok(Some(frame)),
+                Arrival::Slow => {}
+                Arrival::Closed => return Ok(None),
+            }
+        }
+    }
+
+    /// Like [`Self::receive`], but also returns while frames take long. A failure counts as the end.
+    pub(crate) async fn next_arrival(&mut self) -> Arrival {
+        self.arrival(FRAME_BYTES_MAX).await.unwrap_or(Arrival::Closed)
+    }
+
+    /// Puts frames back, so that the next calls return them again.
+    pub(crate) fn put_back(&mut self, frames: Vec<Bytes>) {
+        frames.into_iter().rev().for_each(|frame| self.frames.push_front(frame));
+    }
+
+    async fn arrival(&mut self, bytes_max: usize) -> Result<Arrival, TransportError> {
+        loop {
+            if std::mem::take(&mut self.is_slow) {
+                return Ok(Arrival::Slow);
+            }
             if let Some(frame) = self.frames.pop_front() {
-                return Ok(Some(frame));
+                return Ok(Arrival::Frame(frame));
             }
             match &self.close_reason {
                 None => {}
-                Some(CloseReason::Closed) => return Ok(None),
+                Some(CloseReason::Closed) => return Ok(Arrival::Closed),
                 Some(CloseReason::Failed(error)) => return Err(error.clone()),
             }
 
@@ -97,7 +138,12 @@ impl<R: AsyncRead + Unpin> FrameReceiver<R> {
     async fn advance(&mut self, bytes_max: usize) -> Result<(), CloseReason> {
         let decrypted = self.decryptor.decrypt(&mut self.input).map_err(CloseReason::Failed)?;
         let Some(plaintext) = decrypted else {
-            return self.read_socket().await;
+            let is_within_frame = !self.input.is_empty() || !self.decoder.is_between_frames();
+            let soon = || Instant::now() + SLOW_AFTER;
+            self.slow_at = is_within_frame.then(|| self.slow_at.unwrap_or_else(soon));
+            self.read_socket().await?;
+            self.is_slow = self.slow_at.take_if(|at| *at <= Instant::now()).is_some();
+            return Ok(());
         };
         self.decoder.decode(plaintext, bytes_max, &mut self.frames).map_err(CloseReason::Failed)
     }

@@ -7,7 +7,7 @@ use crate::adapters::transport::Secret;
 use crate::core::policy::Actor;
 use crate::core::types::error::{Error, Result};
 use crate::network::cluster::ClusterAccess;
-use crate::network::protocol::{NodeStatus, Phase};
+use crate::network::protocol::{MemberStatus, NodeStatus, Phase};
 use crate::stores::engine::Plimsoll;
 use crate::stores::store::StoreHandle;
 
@@ -61,6 +61,10 @@ impl Stores {
             let leader = member.raft.leader.and_then(|id| member.members.get(&id));
             status.ready = leader.is_some()
                 && !member.refuses_calls()
+                && !member
+                    .waits_for
+                    .as_ref()
+                    .is_some_and(|why| why.contains(MemberStatus::AWAITS_VOTE))
                 && member.unready_replicas().is_none()
                 && !matches!(cluster, ClusterAccess::Node(node) if node.health.borrow().problem().is_some());
             status.leader = leader.map(|leader| leader.name.clone()).unwrap_or_default();

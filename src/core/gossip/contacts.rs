@@ -8,10 +8,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::core::crdt::{Author, Body, Envelope, ExchangeId, MemberId, Replica, WriteIdSet};
+use crate::core::crdt::{
+    Author, Body, Envelope, ExchangeData, ExchangeId, MemberId, Replica, WriteIdSet,
+};
 
 /// Silence after which even a member that seemed to run counts as absent, in milliseconds.
 pub(super) const ABSENT_AFTER_MS: u64 = 15_000;
+/// Size of the entries from which an answer is worth waiting for, in bytes.
+const LONG_ANSWER_BYTES: usize = 32 << 10;
+/// Time within which a member notices that a long answer is arriving, also on a new connection.
+const FIRST_BYTES_MS: u64 = 1_600;
 
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
@@ -46,6 +52,8 @@ pub(super) struct Contact {
     /// True if it has sent a report since then.
     pub has_reported: bool,
     last_request: Option<(ExchangeId, u64)>,
+    /// The last request that got a long answer, and [`Contacts::age_ms`] at that time.
+    long_answer: Option<((ExchangeId, u64), u64)>,
 }
 
 impl Contacts {
@@ -92,6 +100,24 @@ impl Contacts {
                 (contact.has_joined, contact.is_leaving) = (Some(true), !report.has_joined);
             }
         }
+    }
+
+    /// Records a reply, and returns true if it is a copy of a long answer that has only just left.
+    pub fn repeats_long_answer(&mut self, reply: &Envelope) -> bool {
+        if let Body::Answer(answer) = &reply.body
+            && let ExchangeData::Entries { entries, .. } = &answer.reply
+            && entries.iter().map(|it| it.size()).sum::<usize>() >= LONG_ANSWER_BYTES
+            && let Some(contact) = self.by_member.get_mut(&reply.to)
+        {
+            let request = (answer.exchange, answer.step);
+            let is_copy =
+                |(last, sent_ms)| last == request && self.age_ms <= sent_ms + FIRST_BYTES_MS;
+            if contact.long_answer.is_some_and(is_copy) {
+                return true;
+            }
+            contact.long_answer = Some((request, self.age_ms));
+        }
+        false
     }
 
     /// Records a report of a member that has joined.
@@ -149,6 +175,7 @@ impl Contact {
             has_spoken: false,
             has_reported: false,
             last_request: None,
+            long_answer: None,
         }
     }
 }

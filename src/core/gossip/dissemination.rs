@@ -133,7 +133,15 @@ impl Disseminator {
         self.push_new_writes(context);
     }
 
+    pub fn handle_slow_link(&mut self, sender: MemberId, now_ms: u64) {
+        self.fetcher.postpone_requests(sender, &self.replica, now_ms);
+    }
+
     fn send_reply(&mut self, reply: Envelope, context: &mut CallContext<'_>) {
+        if self.contacts.repeats_long_answer(&reply) {
+            return;
+        }
+
         // A replica fetches missing writes in chunks, and replies to each response by asking for
         // the next chunk. The fetcher must hear of that progress, or its timeout would expire.
         let asks_for_next_chunk = matches!(reply.body, Body::Ask(_));

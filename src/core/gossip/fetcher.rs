@@ -16,6 +16,9 @@ use crate::core::crdt::{MemberId, Replica, WriteIdSet};
 /// Time in milliseconds that a replica waits for missing writes before it fetches them.
 const FETCH_DELAY_MS: u64 = 400;
 
+/// Longest such wait while the writes may be arriving over a slow link, in milliseconds.
+const SLOW_FETCH_DELAY_MS: u64 = 60_000;
+
 /// Time in milliseconds for which a member that timed out is avoided as a source of missing writes.
 const AVOID_MEMBER_MS: u64 = 10_000;
 
@@ -38,6 +41,7 @@ struct ScheduledFetch {
     source_writes: WriteIdSet,
     /// Time at which to ask the member for its writes, unless they have arrived by other means.
     due_ms: u64,
+    scheduled_ms: u64,
 }
 
 impl Fetcher {
@@ -59,7 +63,23 @@ impl Fetcher {
         }
         // The missing writes are probably in transit, so wait before fetching them.
         let due_ms = now_ms + FETCH_DELAY_MS;
-        self.scheduled = Some(ScheduledFetch { source, source_writes, due_ms });
+        self.scheduled =
+            Some(ScheduledFetch { source, source_writes, due_ms, scheduled_ms: now_ms });
+    }
+
+    /// Waits with requests for what may be among the long messages that arrive from a member.
+    pub fn postpone_requests(&mut self, sender: MemberId, replica: &Replica, now_ms: u64) {
+        if let Some(fetch) = self.pending.as_mut().filter(|it| it.source == sender) {
+            fetch.record_progress(now_ms);
+        }
+        if let Some(fetch) = &mut self.scheduled {
+            let missing = fetch.source_writes.difference(replica.received_writes());
+            if fetch.source == sender || missing.ranges().any(|(author, _)| author.member == sender)
+            {
+                fetch.due_ms =
+                    (now_ms + FETCH_DELAY_MS).min(fetch.scheduled_ms + SLOW_FETCH_DELAY_MS);
+            }
+        }
     }
 
     /// Restarts the timeout of the running fetch, because the other member has just responded.

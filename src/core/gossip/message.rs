@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 
-use crate::core::crdt::{Envelope, MemberId, WriteIdSet};
+use crate::core::crdt::{Body, Envelope, MemberId, WriteIdSet};
 use crate::core::types::codec::{DecodeError, Reader, Writer};
 
 // Types of messages.
@@ -122,6 +122,15 @@ impl Outgoing {
         match self {
             Self::Envelope(envelope) => envelope.to,
             Self::Hint { to, .. } | Self::Pull { to, .. } => *to,
+        }
+    }
+
+    /// Returns true if the message carries entries, or must not overtake them.
+    pub const fn is_bulk(&self) -> bool {
+        match self {
+            Self::Envelope(envelope) => matches!(envelope.body, Body::Push(_) | Body::Answer(_)),
+            Self::Hint { .. } => true,
+            Self::Pull { .. } => false,
         }
     }
 

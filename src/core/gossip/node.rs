@@ -46,8 +46,8 @@ pub struct Node {
     /// All other members of the cluster. Empty if this node is not a member.
     other_members: BTreeSet<MemberId>,
     random: Random,
-    /// Messages to send.
-    outbox: VecDeque<Transmit>,
+    /// Messages to send, each with its [`Outgoing::is_bulk`].
+    outbox: VecDeque<(Transmit, bool)>,
     /// Number of invalid messages received.
     malformed_messages: u64,
 }
@@ -180,6 +180,11 @@ impl Node {
 
     /// Returns the next message to send.
     pub fn poll_transmit(&mut self) -> Option<Transmit> {
+        self.poll_transmit_and_bulk().map(|(transmit, _)| transmit)
+    }
+
+    /// Returns the next message to send, and true if it carries entries or must not overtake them.
+    pub(crate) fn poll_transmit_and_bulk(&mut self) -> Option<(Transmit, bool)> {
         self.outbox.pop_front()
     }
 
@@ -327,17 +332,14 @@ impl Node {
         // If the failure detector does not know the receiver, the caller must find the address.
         let receiver = self.failure_detector.known_peer(to);
         let address = receiver.map(|receiver| Arc::clone(&receiver.peer.address));
-        self.outbox.push_back(Transmit { to, address, bytes });
+        self.outbox.push_back((Transmit { to, address, bytes }, message.is_bulk()));
     }
 
     fn queue_failure_detector_packets(&mut self) {
         while let Some((receiver, packet)) = self.failure_detector.poll_transmit() {
             let bytes = encode_failure_detector_packet(&packet);
-            self.outbox.push_back(Transmit {
-                to: receiver.id,
-                address: Some(receiver.address),
-                bytes,
-            });
+            let transmit = Transmit { to: receiver.id, address: Some(receiver.address), bytes };
+            self.outbox.push_back((transmit, false));
         }
     }
 }
@@ -347,6 +349,13 @@ impl Node {
     allow(dead_code, reason = "only a running node starts and stops")
 )]
 impl Node {
+    /// Reports that long messages of a member are arriving, so that the replicas wait for them.
+    pub(crate) fn handle_slow_link(&mut self, sender: MemberId, now: Now) {
+        for disseminator in self.disseminators.values_mut() {
+            disseminator.handle_slow_link(sender, now.monotonic_ms);
+        }
+    }
+
     /// Returns whether a replica still has data to copy. One that has not started does.
     pub(crate) fn copy_state(&self, kind: ReplicaKind) -> CopyState {
         self.disseminators.get(&kind).map(|it| it.copy_state.clone()).unwrap_or_default()

@@ -10,6 +10,9 @@ use crate::core::types::limits::{crossed, limit, reaches};
 const TIMEOUT_MS_MIN: u64 = 500;
 const TIMEOUT_MS_MAX: u64 = 8_000;
 
+/// Longest wait for a response while other data arrives, after which the request may be lost after all.
+const SLOW_RESPONSE_MS_MAX: u64 = 120_000;
+
 /// Timeout of a request, as a multiple of the measured round-trip time.
 const TIMEOUT_ROUND_TRIPS: u64 = 3;
 
@@ -29,6 +32,8 @@ pub(super) struct PendingFetch {
     pub write_ids_at_start: WriteIdSet,
     /// Time at which the current request for missing writes was last sent.
     sent_ms: u64,
+    /// Time at which a long message of the other member was last seen on its way.
+    progress_ms: u64,
     /// Number of times that the current request for missing writes was repeated.
     retries: u32,
     timeout_ms: u64,
@@ -42,6 +47,7 @@ impl PendingFetch {
             source,
             write_ids_at_start,
             sent_ms: now_ms,
+            progress_ms: now_ms,
             retries: 0,
             timeout_ms: TIMEOUT_MS_MIN,
             has_responded: false,
@@ -65,8 +71,12 @@ impl PendingFetch {
         self.retries = 0;
     }
 
+    pub fn record_progress(&mut self, now_ms: u64) {
+        self.progress_ms = now_ms.min(self.sent_ms + SLOW_RESPONSE_MS_MAX);
+    }
+
     pub fn has_timed_out(&self, now_ms: u64) -> bool {
-        crossed!(TIMEOUT_MS_MIN, now_ms >= self.sent_ms + self.timeout_ms)
+        crossed!(TIMEOUT_MS_MIN, now_ms >= self.sent_ms.max(self.progress_ms) + self.timeout_ms)
     }
 
     pub fn may_retry(&self) -> bool {

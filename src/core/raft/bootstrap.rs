@@ -1,24 +1,27 @@
 //! Bootstrap: the expected nodes, the *founders*, agree once and durably on a new cluster.
 //!
 //! Each node with an empty data directory regularly sends a [`Hello`] to the others. When a node
-//! sees exactly the expected number of founders, none of them in a cluster, and has the lowest id,
-//! it proposes a [`BootstrapAgreement`]: the id, epoch and founders of the new cluster. Every node
+//! sees the expected number of founders or more, none of them in a cluster, and has the lowest id,
+//! it proposes a [`BootstrapAgreement`]: the id, epoch and founders of the new cluster. Every founder
 //! without an agreement adopts the one it receives. A node makes its agreement durable before it
-//! sends it, and never changes it. When a node has received the same agreement from all founders,
-//! it starts from the first snapshot of the cluster, which is the same for all.
+//! sends it. When a node has received the same agreement from all founders, it starts from the first
+//! snapshot of the cluster, which is the same for all. The other nodes join that cluster.
+//!
+//! Nodes that see different sets of nodes may propose different agreements. An agreement is *void*
+//! if one of its founders has an agreement with a greater cluster id, or belongs to another cluster.
+//! A node leaves only a void agreement, and only for a greater one or for a running cluster.
 //!
 //! Log time starts at the median of the founders' clocks at the time of the proposal. It is correct
 //! while fewer than half of these clocks are wrong, even if the first leader cannot determine the
 //! time.
 //!
 //! Invariants:
-//! 1. Two clusters never share a founder: each node accepts one agreement, and a cluster needs the
-//!    agreement of all its founders.
+//! 1. Two clusters never share a founder. A cluster needs the agreement of all its founders, and the
+//!    first founder that makes an agreement void has skipped it for good.
 //! 2. A node accepts no agreement while it can reach a member of an existing cluster. It joins that
 //!    cluster instead.
-//!
-//! If nodes see different sets of nodes, they may accept different agreements. They then wait
-//! forever and report this in [`Bootstrap::status`]. To resolve it, empty their data directories.
+//! 3. Fewer than twice the expected number of nodes form one cluster, if all keep their disks. Any two
+//!    of their agreements share a founder, and the least one that is not void blocks nobody for ever.
 //!
 //! # Duties of the driver
 //! 1. Pass the nodes that may be reachable to [`Bootstrap::handle_peer`], and call `handle_tick`
@@ -46,6 +49,9 @@ use crate::core::types::limits::RAFT_FOUNDERS_MAX;
 pub use peers::Hello;
 use peers::{Peers, ReceivedHello};
 
+/// Time for which a node waits to meet more founders, if there may be enough for two clusters.
+const MEETING_MS: u64 = 2_000;
+
 /// Startup protocol of a node that belongs to no cluster yet.
 ///
 /// The node forms a new cluster with its peers, or finds an existing cluster to join.
@@ -67,6 +73,10 @@ pub struct Bootstrap {
     unsent_hellos: VecDeque<(Member, Hello)>,
     /// True once the caller has fetched the write that makes this node part of a cluster.
     has_ended: bool,
+    /// Number of nodes whose addresses the driver knows, with this one.
+    pub(crate) address_count: usize,
+    /// Monotonic time in milliseconds since which this node has seen enough founders.
+    enough_since_ms: Option<u64>,
 }
 
 /// State that a node must make durable before its bootstrap continues or ends.
@@ -123,7 +133,7 @@ pub enum BootstrapStatus {
         /// node.
         agreed: usize,
     },
-    /// The bootstrap has failed permanently, because two nodes have agreed to form different clusters.
+    /// Two nodes have agreed to form different clusters. If this lasts, a founder is down or has lost its disk.
     Split,
     /// A cluster exists already, and this node must join it.
     Join {
@@ -189,6 +199,8 @@ impl Bootstrap {
             identity_to_save: None,
             unsent_hellos: VecDeque::new(),
             has_ended: false,
+            address_count: 0,
+            enough_since_ms: None,
         }
     }
 
@@ -212,6 +224,13 @@ impl Bootstrap {
     /// each known peer.
     pub fn handle_tick(&mut self, now: Now) {
         self.agree_if_possible(now);
+        // The other founders may not know this node, but it needs their hellos.
+        let founders = self.identity.bootstrap_agreement().map(|it| it.founders.clone());
+        for founder in founders.into_iter().flatten() {
+            if self.peers.members().all(|peer| peer.id != founder.id) {
+                self.handle_peer(founder);
+            }
+        }
         let hello = self.hello(now);
         for peer in self.peers.members() {
             self.unsent_hellos.push_back((peer.clone(), hello.clone()));
@@ -311,7 +330,7 @@ impl Bootstrap {
     #[must_use]
     pub fn status(&self, now: Now) -> BootstrapStatus {
         // We haven't agreed to form a cluster yet: report an existing one, or that we're waiting.
-        let Some(own_agreement) = self.identity.bootstrap_agreement() else {
+        let Some(own_agreement) = self.binding_agreement() else {
             return match self.peers.existing_cluster(now) {
                 Some((cluster, member)) => BootstrapStatus::Join { cluster, via: member },
                 None => BootstrapStatus::Waiting { seen: self.reachable_founders(now).len() },
@@ -353,7 +372,25 @@ impl Bootstrap {
     /// Returns true if this node has agreed to form a new cluster, even if the agreement is not on
     /// disk yet.
     fn has_agreed(&self) -> bool {
-        self.identity.bootstrap_agreement().is_some() || self.agreement_being_saved.is_some()
+        self.binding_agreement().is_some() || self.agreement_being_saved.is_some()
+    }
+
+    fn binding_agreement(&self) -> Option<&BootstrapAgreement> {
+        self.identity.bootstrap_agreement().filter(|agreement| !self.is_void(agreement))
+    }
+
+    /// Returns true if a founder has shown that this cluster will never start.
+    fn is_void(&self, agreement: &BootstrapAgreement) -> bool {
+        agreement.founders.iter().filter_map(|it| self.peers.last_hello(it.id)).any(|hello| {
+            hello.cluster.is_some_and(|cluster| cluster != agreement.cluster)
+                || hello.agreement().is_some_and(|other| other.cluster > agreement.cluster)
+        })
+    }
+
+    /// Returns the number of nodes within reach that want to form a cluster, with this one.
+    #[cfg(feature = "node")]
+    pub(crate) fn count_founders(&self, now: Now) -> usize {
+        self.reachable_founders(now).len()
     }
 
     fn start_saving_agreement(&mut self, agreement: BootstrapAgreement) {
@@ -369,30 +406,43 @@ impl Bootstrap {
     ///
     /// Only agreements that list this node as a founding member count.
     fn agreement_from_peers(&self, now: Now) -> Option<BootstrapAgreement> {
+        let own_cluster = self.identity.bootstrap_agreement().map(|own| own.cluster);
         self.peers
             .recent_hellos(now)
             .filter_map(|received| received.hello.agreement())
-            .find(|agreement| agreement.founders.contains(&self.own_member))
+            .filter(|agreement| agreement.founders.contains(&self.own_member))
+            .filter(|agreement| Some(agreement.cluster) > own_cluster)
+            .max_by_key(|agreement| agreement.cluster)
             .cloned()
     }
 
     /// Drafts the agreement to form a new cluster: the cluster's id, start time and founding
     /// members.
     ///
-    /// Returns None if too few or too many founding members are reachable, or if one of them has a
+    /// Returns None if too few founding members are reachable, or if one of them has a
     /// lower id than this node.
-    fn propose_agreement(&self, now: Now) -> Option<BootstrapAgreement> {
+    fn propose_agreement(&mut self, now: Now) -> Option<BootstrapAgreement> {
         // The founders are the nodes that together form a new cluster. One of them proposes the
-        // agreement, which describes that cluster, once exactly the expected number is reachable.
+        // agreement, which describes that cluster, once the expected number is reachable.
         let FounderSettings { founder_count, cluster, epoch } = self.founder_settings?;
         let mut founders = self.reachable_founders(now);
         founders.sort_unstable();
 
         // Only the founder with the lowest id proposes, so that proposals do not compete.
         let has_lowest_id = founders.first() == Some(&self.own_member);
-        if founders.len() != founder_count || !has_lowest_id {
+        if founders.len() < founder_count || !has_lowest_id || self.identity.pledge.is_some() {
             return None;
         }
+
+        let waited_ms = now.monotonic_ms - *self.enough_since_ms.get_or_insert(now.monotonic_ms);
+        if founder_count > 1 && self.address_count >= 2 * founder_count && waited_ms < MEETING_MS {
+            return None;
+        }
+
+        // Two agreements that share a founder can't both succeed, however many nodes there are.
+        founders[1..].sort_by_key(|founder| self.peers.agreement_of(founder.id).is_none());
+        founders.truncate(founder_count);
+        founders.sort_unstable();
 
         // The agreement also fixes the time at which the cluster's clock starts. We take the median
         // of the founders' clocks, because our own clock may be wrong.

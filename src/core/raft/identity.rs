@@ -45,8 +45,8 @@ pub struct Identity {
 
 /// Agreement between nodes to form a new cluster, with its id and its founding members.
 ///
-/// Each node saves the agreement to disk and never accepts a different one, so it cannot become a
-/// member of two new clusters.
+/// Each node saves the agreement to disk and keeps it while that cluster can still start, so it
+/// cannot become a member of two new clusters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootstrapAgreement {
     /// Id of the new cluster.

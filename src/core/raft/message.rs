@@ -44,29 +44,12 @@ impl Envelope {
         (message.get_msg_type() == MessageType::MsgAppend).then(|| message.entries.len())
     }
 
-    /// Returns true if the receiver normally responds to this message: a heartbeat or a vote
-    /// request.
+    /// Returns true if messages of this kind can be long, or must stay in order with long ones.
     #[cfg(feature = "node")]
-    pub(crate) fn expects_answer(&self) -> bool {
-        use MessageType::{MsgHeartbeat, MsgRequestPreVote, MsgRequestVote};
-        let Body::Raft(message) = &self.body else { return false };
-        matches!(message.get_msg_type(), MsgHeartbeat | MsgRequestPreVote | MsgRequestVote)
-    }
-
-    /// Returns true if the message is a response, such as a vote or an acknowledgement.
-    #[cfg(feature = "node")]
-    pub(crate) fn is_answer(&self) -> bool {
-        match &self.body {
-            Body::Raft(message) => matches!(
-                message.get_msg_type(),
-                MessageType::MsgAppendResponse
-                    | MessageType::MsgHeartbeatResponse
-                    | MessageType::MsgRequestPreVoteResponse
-                    | MessageType::MsgRequestVoteResponse
-            ),
-            Body::ChunkReceived { .. } | Body::NotMember { .. } => true,
-            _ => false,
-        }
+    pub(crate) fn is_bulk(&self) -> bool {
+        matches!(self.body, Body::Forward { .. } | Body::Chunk { .. })
+            || self.appended_entries().is_some()
+            || self.is_snapshot()
     }
 
     /// Returns the weight of this message: the approximate size of its payload in bytes.

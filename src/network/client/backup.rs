@@ -6,18 +6,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::attempts::{ConnectAttempts, NextAttempt};
-use super::{
-    Client, KEEPALIVE_PERIOD, SharedState, deadline_after, failed_read_error, response_to_error,
-};
+use super::attempts::ConnectAttempts;
+use super::{Client, KEEPALIVE_PERIOD, deadline_after, failed_read_error, response_to_error};
 use crate::adapters::transport::{Connection, TransportError};
 use crate::core::types::error::{Error, Result};
 use crate::network::protocol::time_left;
 use crate::network::protocol::{
-    ClientFrame, ClientRequest, ClientResponse, NodeFrame, RESTORED_ID,
+    ClientFrame, ClientRequest, ClientResponse, NodeFrame, RECEIVING_ID,
 };
 
 /// Id of the backup request. A backup has its own connection, so a fixed id is enough.
@@ -117,12 +115,12 @@ impl Backup {
         }
     }
 
-    /// Waits for the next response from the node, and skips keepalives.
+    /// Waits for the next response from the node, and skips keepalives and announcements.
     async fn receive_response(&mut self, deadline: Instant) -> Result<ClientResponse> {
         loop {
             let frame = self.receive_frame_with_keepalives(deadline).await?;
             match NodeFrame::decode(frame) {
-                Ok(NodeFrame::Response { id: RESTORED_ID, .. }) => {}
+                Ok(NodeFrame::Response { id: RECEIVING_ID.., .. }) => {}
                 Ok(NodeFrame::Response { response, .. }) => return Ok(response),
                 Ok(NodeFrame::Alive) => {}
                 Err(error) => {
@@ -174,30 +172,20 @@ impl std::fmt::Debug for Backup {
     }
 }
 
-/// Connects to the first node that responds. Tries all addresses in turn until the deadline.
+/// Connects to the only node, or to one of several that reaches the leader.
 async fn connect_to_any(client: &Client, deadline: Instant) -> Result<Connection> {
-    let SharedState { options, own_cluster, .. } = &*client.shared;
+    let (dialer, options) = (&client.shared.dialer, &client.shared.dialer.options);
     if options.addresses.is_empty() {
         return Err(Error::unavailable("the client has no address of a node"));
     }
 
-    let mut attempts = ConnectAttempts::new(options.addresses.len());
-    for address in options.addresses.iter().cycle() {
-        let attempt = own_cluster.connect(options, address);
-        let error = match timeout(time_left(deadline), attempt).await {
-            Ok(Ok(connection)) => return Ok(connection),
-            Ok(Err(error)) => error,
-            Err(_timed_out) => break,
-        };
-        match attempts.record_failure(address, error) {
-            NextAttempt::Immediate => {}
-            NextAttempt::AfterPause(pause) => {
-                let has_timed_out = timeout(time_left(deadline), sleep(pause)).await.is_err();
-                if has_timed_out {
-                    break;
-                }
-            }
-            NextAttempt::GiveUp { errors } => return Err(Error::unavailable(errors)),
+    let mut attempts = ConnectAttempts::new(dialer, None, dialer.nodes().len() > 1);
+    while let Ok(found) = timeout(time_left(deadline), attempts.next()).await {
+        if let Some(found) = found {
+            return Ok(found.connection);
+        }
+        if attempts.is_hopeless() {
+            return Err(Error::unavailable(attempts.describe_failures()));
         }
     }
 

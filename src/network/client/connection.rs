@@ -11,32 +11,34 @@
 //! 4. A slow connection never delays a deadline.
 //!
 //! A node that fails requests is *drained*: the client sends it no further requests, waits for the
-//! responses to those that are not safe to repeat, and then connects to the next address.
+//! responses to those that are not safe to repeat, and then connects to the next address. While a
+//! node leaves requests unanswered, a `search` looks for a better one.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::attempts::{ConnectAttempts, NextAttempt};
-use super::own_cluster::OwnCluster;
+use super::attempts::{ConnectAttempts, Dialer, Found, is_success, probe};
+use super::own_cluster::FIRST_OWN_ID;
 use super::pending::{PendingRequest, PendingRequests, ResponseSender};
-use super::{BACKOFF_MAX, BACKOFF_MIN, ClientOptions, KEEPALIVE_PERIOD, SILENCE_MAX};
-use crate::adapters::transport::{Connection, FrameSender, TransportError, local};
+use super::search::Search;
+use super::{Announced, BACKOFF_MAX, BACKOFF_MIN, KEEPALIVE_PERIOD, SILENCE_MAX};
+use crate::adapters::transport::{Arrival, Connection, FrameSender, TransportError};
 use crate::core::kv::FIRST_FORMAT;
 use crate::core::raft::{ClusterId, Failure, FailureReason};
 use crate::core::types::error::Outcome;
 use crate::core::types::limits::{CLIENT_WATCH_BYTES_MAX, crossed, exceeds, reaches};
 use crate::core::types::value::Value;
 use crate::network::protocol::{
-    ClientFrame, ClientRequest, ClientResponse, GOODBYE_ID, LAG_ID, NodeFrame, Phase, RESTORED_ID,
-    time_left,
+    ClientFrame, ClientRequest, ClientResponse, GOODBYE_ID, LAG_ID, NodeFrame, Phase, RECEIVING_ID,
+    RESTORED_ID, TIMING_ID, time_left,
 };
 
 /// Maximum size of the requests that wait in the buffer of a connection, in bytes.
@@ -47,6 +49,12 @@ const RESPONSE_GRACE_PERIOD: Duration = Duration::from_millis(100);
 ///
 /// Switching nodes sooner would be useless during an election, when requests fail on every node.
 const CONNECTION_TIME_MIN: Duration = Duration::from_secs(1);
+
+/// Time that the requests of a patient client have on a new connection.
+const TIME_ON_NEW_NODE: Duration = Duration::from_secs(3);
+/// Time that they have after a sign of slow progress, and the most that they gain in this way.
+const TIME_AFTER_PROGRESS: Duration = Duration::from_secs(5);
+const SLOW_EXTENSION_MAX: Duration = Duration::from_secs(60);
 
 /// Sleep time of the connection task while no request is waiting with a deadline.
 const IDLE_SLEEP: Duration = Duration::from_secs(3_600);
@@ -61,7 +69,9 @@ pub enum Message {
 
 /// Background task that sends the requests of a client and passes the responses to their callers.
 pub struct ConnectionTask {
-    options: ClientOptions,
+    dialer: Dialer,
+    /// True if deadlines move while the requests make progress.
+    is_patient: bool,
     messages: mpsc::UnboundedReceiver<Message>,
     pending: PendingRequests,
     /// Ids of the pending requests that were not yet sent on the current connection, the oldest
@@ -69,9 +79,14 @@ pub struct ConnectionTask {
     unsent_requests: VecDeque<u64>,
     /// Ids of canceled requests. The client still has to notify the node of these cancellations.
     cancellations_to_send: Vec<u64>,
-    /// Position in the client's list of node addresses. It advances after each failed connection,
-    /// and wraps around when the list is indexed.
-    address_index: usize,
+    /// Address of the current or the last connection.
+    address: Option<String>,
+    node_count: usize,
+    search: Search,
+    /// Connection that the search has found, and that the task uses next.
+    better: Option<Found>,
+    /// Id of the last probe that the task has sent.
+    probe_id: u64,
     /// Errors from the latest attempts to connect. They explain why a request could not be sent.
     connect_errors: String,
     is_connected: bool,
@@ -79,9 +94,7 @@ pub struct ConnectionTask {
     format: u8,
     /// Lag of log time that the connected node has announced, in milliseconds.
     announced_lag_ms: i64,
-    /// Lag that belongs to the last response. Unlike the one above, it outlasts the connection.
-    lag_ms: Arc<AtomicI64>,
-    own_cluster: OwnCluster,
+    announced: Arc<Announced>,
     /// Cluster of the connected node, if it has named one.
     cluster: Option<ClusterId>,
 }
@@ -94,7 +107,7 @@ enum ConnectionVerdict {
     /// Requests fail on the current node. The client stops sending, waits for the responses to
     /// requests that are unsafe to resend, and then switches to the next node.
     SwitchNodeAfterDraining,
-    /// The node refuses all calls. The client drains it, however new the connection is.
+    /// The node can't serve a call that another node may. The client drains it, however new the connection is.
     LeaveRefusingNode,
     /// The client switches nodes at once, because the current node has stopped or sends invalid
     /// data.
@@ -108,32 +121,36 @@ impl ConnectionTask {
     /// Starts the task of a client's connection, and returns the sender for messages to it. The
     /// task ends when all clones of the sender are dropped.
     pub fn spawn(
-        options: ClientOptions,
-        own_cluster: OwnCluster,
-        lag_ms: Arc<AtomicI64>,
+        dialer: Dialer,
+        is_patient: bool,
+        announced: Arc<Announced>,
     ) -> mpsc::UnboundedSender<Message> {
         let (sender, messages) = mpsc::unbounded_channel();
-        let task = Self { lag_ms, own_cluster, ..Self::new(options, messages) };
+        let task = Self { announced, is_patient, ..Self::new(dialer, messages) };
         tokio::spawn(async move {
             let Err(ClientDropped) = task.run().await;
         });
         sender
     }
 
-    fn new(options: ClientOptions, messages: mpsc::UnboundedReceiver<Message>) -> Self {
+    fn new(dialer: Dialer, messages: mpsc::UnboundedReceiver<Message>) -> Self {
         Self {
-            options,
+            dialer,
+            is_patient: false,
             messages,
             pending: PendingRequests::default(),
             unsent_requests: VecDeque::new(),
             cancellations_to_send: Vec::new(),
-            address_index: 0,
+            address: None,
+            node_count: 0,
+            search: Search::new(Duration::ZERO),
+            better: None,
+            probe_id: FIRST_OWN_ID + 1,
             connect_errors: String::new(),
             is_connected: false,
             format: FIRST_FORMAT,
             announced_lag_ms: 0,
-            lag_ms: Arc::default(),
-            own_cluster: OwnCluster::default(),
+            announced: Arc::default(),
             cluster: None,
         }
     }
@@ -142,12 +159,13 @@ impl ConnectionTask {
         // This task runs until the client is dropped. It connects only when it has a request.
         let mut pause = BACKOFF_MIN;
         loop {
-            if self.pending.is_empty() {
+            if self.pending.is_empty() && self.better.is_none() {
                 let first_message = self.messages.recv().await.ok_or(ClientDropped)?;
                 self.handle_message_batch(first_message);
                 continue;
             }
-            let Some(connection) = self.connect_if_needed().await? else {
+            let Some(Found { address, connection, handshake }) = self.connect_if_needed().await?
+            else {
                 // All requests failed or were canceled before we could connect.
                 continue;
             };
@@ -156,15 +174,20 @@ impl ConnectionTask {
             self.is_connected = true;
             self.format = connection.receiver.format;
             self.cluster = connection.peer.cluster;
+            (self.address, self.node_count) = (Some(address), self.dialer.nodes().len());
+            self.search.latency = handshake;
+            if self.is_patient {
+                self.pending.extend_deadlines(TIME_ON_NEW_NODE, TIME_ON_NEW_NODE);
+            }
             self.use_connection(connection).await?;
             self.is_connected = false;
             self.handle_disconnect();
 
             // Back off if nodes accept connections but drop them soon.
             let was_short = connected_at.elapsed() < CONNECTION_TIME_MIN;
-            if was_short {
+            if was_short && self.better.is_none() {
                 pause = (2 * pause).min(BACKOFF_MAX);
-                self.back_off(pause).await?;
+                self.accept_requests_during(sleep(self.dialer.pause(pause))).await?;
             } else {
                 pause = BACKOFF_MIN;
             }
@@ -174,45 +197,21 @@ impl ConnectionTask {
     /// Tries the node addresses in turn, and returns the first connection that succeeds.
     ///
     /// Gives up and returns None once all pending requests have failed or were canceled.
-    async fn connect_if_needed(&mut self) -> Result<Option<Connection>, ClientDropped> {
-        let (options, own_cluster) = (self.options.clone(), self.own_cluster.clone());
-        let address_count = options.addresses.len();
-        if address_count == 0 {
+    async fn connect_if_needed(&mut self) -> Result<Option<Found>, ClientDropped> {
+        if self.dialer.options.addresses.is_empty() {
             self.fail_all_pending("the client has no address of a node");
-            return Ok(None);
         }
-
-        // Try the addresses in turn, for as long as any pending request needs a connection.
-        let mut attempts = ConnectAttempts::new(address_count);
-        while !self.pending.is_empty() {
+        let mut found = self.better.take();
+        let mut attempts = ConnectAttempts::new(&self.dialer, self.address.clone(), false);
+        while found.is_none() && !self.pending.is_empty() {
             // Connecting can take a while, so we keep accepting new requests in the meantime.
-            let address = &options.addresses[self.address_index % address_count];
-            let attempt = own_cluster.connect(&options, address);
-            let connect_result = self.accept_requests_during(attempt).await?;
-            let error = match connect_result {
-                Ok(connection) => return Ok(Some(connection)),
-                Err(error) => error,
-            };
-
-            // The attempt failed. Move on to the next address, unless it's time to give up.
-            self.address_index += 1;
-            let next_attempt = attempts.record_failure(address, error);
+            found = self.accept_requests_during(attempts.next()).await?;
             self.connect_errors = attempts.describe_failures();
-            match next_attempt {
-                NextAttempt::Immediate => {}
-                NextAttempt::AfterPause(pause) => self.back_off(pause).await?,
-                NextAttempt::GiveUp { errors } => self.fail_all_pending(&errors),
+            if found.is_none() && attempts.is_hopeless() {
+                self.fail_all_pending(&attempts.describe_failures());
             }
         }
-
-        // All requests have failed or were canceled, so we no longer need a connection.
-        Ok(None)
-    }
-
-    /// Pauses before the next attempt. A Unix socket is cheap to try, and often changes its process.
-    async fn back_off(&mut self, pause: Duration) -> Result<(), ClientDropped> {
-        let is_local = self.options.addresses.iter().all(|it| local::socket_of(it).is_some());
-        self.accept_requests_during(sleep(if is_local { BACKOFF_MIN } else { pause })).await
+        Ok(found)
     }
 
     /// Awaits `future`, while continuing to accept new requests and to enforce request timeouts.
@@ -254,7 +253,7 @@ impl ConnectionTask {
         let mut is_draining = false;
         loop {
             // The client's other connection may have moved on to a restored cluster.
-            if is_draining || self.own_cluster.excludes(self.cluster) {
+            if is_draining || self.dialer.own_cluster.excludes(self.cluster) {
                 // Wait only for requests that the client cannot repeat on another node.
                 if !self.pending.has_sent_unrepeatable() {
                     return Ok(());
@@ -270,10 +269,13 @@ impl ConnectionTask {
             }
             let verdict = tokio::select! {
                 biased;
-                received = receiver.receive() => {
+                arrival = receiver.next_arrival() => {
                     silence.as_mut().reset(Instant::now() + SILENCE_MAX);
-                    let Ok(Some(frame)) = received else { return Ok(()) };
-                    self.handle_frame(frame)
+                    match arrival {
+                        Arrival::Frame(frame) => self.handle_frame(frame),
+                        Arrival::Slow => self.handle_slow_progress(),
+                        Arrival::Closed => return Ok(()),
+                    }
                 }
                 flushed = sender.flush(), if sender.buffered() > 0 => {
                     let Ok(()) = flushed else { return Ok(()) };
@@ -284,6 +286,7 @@ impl ConnectionTask {
                     ConnectionVerdict::Keep
                 }
                 () = &mut expiry => self.expire_requests(),
+                better = self.search.next() => self.continue_search(better, &mut sender),
                 () = &mut keepalive => {
                     keepalive.as_mut().reset(Instant::now() + KEEPALIVE_PERIOD);
                     let Ok(()) = sender.push(&ClientFrame::Alive.encode()) else { return Ok(()) };
@@ -299,12 +302,41 @@ impl ConnectionTask {
                 ConnectionVerdict::Keep => {}
                 ConnectionVerdict::SwitchNodeAfterDraining => {
                     // Give a new connection some time, for example to outlast an election.
-                    is_draining |= connected_at.elapsed() >= CONNECTION_TIME_MIN;
+                    let is_old = connected_at.elapsed() >= CONNECTION_TIME_MIN;
+                    is_draining |= is_old && !self.pending.has_sent_long_write();
                 }
                 ConnectionVerdict::LeaveRefusingNode => is_draining = true,
                 ConnectionVerdict::SwitchNodeNow => return Ok(()),
             }
         }
+    }
+
+    /// Handles a sign that a long request or response is on its way.
+    fn handle_slow_progress(&mut self) -> ConnectionVerdict {
+        self.search.handle_progress();
+        if self.is_patient {
+            self.pending.extend_deadlines(TIME_AFTER_PROGRESS, SLOW_EXTENSION_MAX);
+        }
+        ConnectionVerdict::Keep
+    }
+
+    fn continue_search(
+        &mut self,
+        better: Option<Found>,
+        sender: &mut FrameSender,
+    ) -> ConnectionVerdict {
+        if better.is_some() {
+            self.better = better;
+            return ConnectionVerdict::SwitchNodeNow;
+        }
+        let attempts = || ConnectAttempts::new(&self.dialer, self.address.clone(), true);
+        if self.search.review(self.pending.oldest_question(), attempts) {
+            self.probe_id += 1;
+            let timeout_ms = TIME_AFTER_PROGRESS.as_millis() as u64;
+            let frame = ClientFrame::Request { id: self.probe_id, timeout_ms, request: probe() };
+            _ = sender.push(&frame.encode());
+        }
+        ConnectionVerdict::Keep
     }
 
     /// Handles the message `first`, and then every message that is already waiting in the channel.
@@ -373,6 +405,12 @@ impl ConnectionTask {
     fn mark_as_sent(&mut self, id: u64) {
         let Some(pending) = self.pending.get_mut(id) else { return };
         pending.times_sent += 1;
+        let needs_leader =
+            !matches!(pending.request, ClientRequest::Replica(..) | ClientRequest::Status);
+        if needs_leader && self.node_count > 1 {
+            pending.asked_at = Some(Instant::now());
+            self.search.handle_request();
+        }
 
         // A response that the node sends just before the deadline reaches us after the deadline.
         // We wait a little longer, so that we don't miss such a response.
@@ -392,9 +430,16 @@ impl ConnectionTask {
                 ConnectionVerdict::Keep
             }
             Ok(NodeFrame::Response { id: RESTORED_ID, response: ClientResponse::Chunk(bytes) }) => {
-                self.cluster = self.own_cluster.handle_announcement(bytes);
+                self.cluster = self.dialer.own_cluster.handle_announcement(bytes);
                 ConnectionVerdict::Keep
             }
+            Ok(NodeFrame::Response { id: TIMING_ID, response: ClientResponse::Chunk(bytes) }) => {
+                for (known, ms) in self.announced.timing_ms.iter().zip(bytes.as_chunks().0) {
+                    known.store(u64::from_be_bytes(*ms), Ordering::Release);
+                }
+                ConnectionVerdict::Keep
+            }
+            Ok(NodeFrame::Response { id: RECEIVING_ID, .. }) => self.handle_slow_progress(),
             Ok(NodeFrame::Response { id, response }) => self.handle_response(id, response),
             Err(_invalid_frame) => ConnectionVerdict::SwitchNodeNow,
         }
@@ -403,14 +448,23 @@ impl ConnectionTask {
     fn handle_response(&mut self, id: u64, response: ClientResponse) -> ConnectionVerdict {
         // A new connection learns the lag only with such a response, and callers may still read earlier responses.
         if response.may_have_deadlines() {
-            self.lag_ms.store(self.announced_lag_ms, Ordering::Relaxed);
+            self.announced.lag_ms.store(self.announced_lag_ms, Ordering::Relaxed);
+        }
+        if id == self.probe_id && is_success(&response) {
+            self.search.handle_progress();
         }
 
         // Ignore the response if its request was canceled or has timed out.
         let Some(pending) = self.pending.get_mut(id) else { return ConnectionVerdict::Keep };
+        if let Some(asked_at) = pending.asked_at.take_if(|_| is_success(&response)) {
+            self.search.latency = asked_at.elapsed();
+            self.search.handle_progress();
+        }
 
         // A refused request had no effect. The caller sees the refusal if no address does better.
-        if is_refusal(&response) && pending.refusals + 1 < self.options.addresses.len() {
+        let has_time = time_left(pending.deadline) > BACKOFF_MAX;
+        let is_refused = is_refusal(&response) || has_time && is_local_problem(&response);
+        if is_refused && pending.refusals + 1 < self.node_count {
             pending.refusals += 1;
             pending.times_sent = pending.times_sent.saturating_sub(1);
             return ConnectionVerdict::LeaveRefusingNode;
@@ -449,7 +503,7 @@ impl ConnectionTask {
         }
 
         // If the node's CRDT replica is unavailable, only a different address can help.
-        let has_other_address = self.options.addresses.len() > 1;
+        let has_other_address = self.node_count > 1;
         has_other_address && is_replica_unavailable(response)
     }
 
@@ -512,7 +566,7 @@ impl ConnectionTask {
     }
 
     fn unreachable_message(&self) -> String {
-        let addresses = self.options.addresses.join(", ");
+        let addresses = self.dialer.options.addresses.join(", ");
         if self.connect_errors.is_empty() {
             return format!("no connection to {addresses} in time");
         }
@@ -535,7 +589,7 @@ impl ConnectionTask {
     /// Handles a closed connection: keeps the requests that are safe to resend, and ends the others.
     fn handle_disconnect(&mut self) {
         // The next connection goes to the next node, and starts with empty send queues.
-        self.address_index += 1;
+        self.search = Search::new(Duration::ZERO);
         self.unsent_requests.clear();
         self.cancellations_to_send.clear();
 
@@ -574,6 +628,13 @@ fn is_refusal(response: &ClientResponse) -> bool {
     }
 }
 
+/// Returns true if a request had no effect, for a reason that other nodes need not share.
+fn is_local_problem(response: &ClientResponse) -> bool {
+    let no_leader = Failure::without_effect(FailureReason::NoLeader);
+    matches!(response, ClientResponse::Failed(it) if *it == no_leader)
+        || is_replica_unavailable(response)
+}
+
 /// Returns true if a response reports that the node's CRDT replica is unavailable, for example
 /// because the node's clock is wrong.
 fn is_replica_unavailable(response: &ClientResponse) -> bool {
@@ -588,13 +649,14 @@ mod tests {
 
     use super::*;
     use crate::adapters::transport::Secret;
+    use crate::network::client::ClientOptions;
 
-    #[test]
-    fn request_keeps_its_timeout_after_wrong_kind_of_response() {
+    #[tokio::test]
+    async fn request_keeps_its_timeout_after_wrong_kind_of_response() {
         let secret = Secret::from_bytes([7; 32]);
         let (_sender, messages) = mpsc::unbounded_channel();
         let options = ClientOptions { addresses: Vec::new(), secret, name: "client".to_owned() };
-        let mut task = ConnectionTask::new(options, messages);
+        let mut task = ConnectionTask::new(Dialer::new(options), messages);
         task.is_connected = true;
 
         // A status request expects a single response.

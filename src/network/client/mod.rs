@@ -6,12 +6,13 @@
 //! returned. Requests for CRDT replicas use a second connection (`replicas`).
 //!
 //! Invariants:
-//! 1. Each call ends at its deadline, or at most 100 ms later.
+//! 1. Each call ends at its deadline, or at most 100 ms later. Only the client of an engine, whose
+//!    caller has chosen no deadline, waits longer while a call makes progress.
 //! 2. If a request was sent and not answered, its outcome is unknown; if it was never sent, nothing
 //!    has happened.
 //! 3. A watch returns every change once and in order, even if connections break.
 //!
-//! A client does not repeat requests that a node has answered with an error.
+//! If a node can't serve a request, for example without a leader, the client tries the others.
 //! `docs/design/client.md` describes the protocol.
 
 mod attempts;
@@ -21,6 +22,7 @@ mod own_cluster;
 mod pending;
 mod position_recorder;
 mod replicas;
+mod search;
 mod watch;
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -32,8 +34,8 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::adapters::transport::{
-    ALL_FORMATS, Connection, Greeting, Role, Secret, TimeLimits, TransportError, connect_within,
-    local,
+    ALL_FORMATS, Connection, Greeting, Names, Role, Secret, TimeLimits, TransportError,
+    connect_within, local,
 };
 use crate::core::kv::{Command, MachinePage, QualifiedKey, Record};
 use crate::core::raft::{Failure, FailureReason, MemberChange, RaftId};
@@ -48,16 +50,16 @@ use crate::network::protocol::{
     time_left,
 };
 
+use attempts::Dialer;
 pub use backup::Backup;
 use connection::{ConnectionTask, Message};
-use own_cluster::OwnCluster;
 pub(crate) use own_cluster::ask_for_status;
 use pending::{CompletedRequest, ResponseSender};
 pub use position_recorder::{OperationPosition, PositionRecorder};
 pub use watch::ClientWatch;
 
 /// Time limit of one attempt to connect.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// First pause between two attempts to connect. It doubles up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 /// Longest pause between two attempts to connect.
@@ -104,7 +106,8 @@ pub trait ClientObserver: Send + Sync {
 
 /// Data that all clones of a [`Client`] share.
 struct SharedState {
-    options: ClientOptions,
+    dialer: Dialer,
+    is_patient: bool,
     observer: Option<Arc<dyn ClientObserver>>,
     /// Channel to the task that sends all requests except CRDT requests. Set at first use.
     main_task: OnceLock<mpsc::UnboundedSender<Message>>,
@@ -113,9 +116,16 @@ struct SharedState {
     /// Limits the number of requests that wait for a response at the same time.
     request_permits: Semaphore,
     next_request_id: AtomicU64,
-    /// Lag of log time at the last response to the main task, in milliseconds.
-    lag_ms: Arc<AtomicI64>,
-    own_cluster: OwnCluster,
+    announced: Arc<Announced>,
+}
+
+/// What the nodes have told the main task. It outlasts a connection.
+#[derive(Default)]
+struct Announced {
+    /// Lag of log time at the last response, in milliseconds.
+    lag_ms: AtomicI64,
+    /// `raft.clock_bound` and `raft.election_timeout` in milliseconds. The second is 0 until both are known.
+    timing_ms: [AtomicU64; 2],
 }
 
 /// Response to [`Client::write`]: the result of the command, and whether the command was retried.
@@ -155,28 +165,80 @@ impl Client {
     /// Creates a client. It connects at the first request, in a task of the current tokio runtime.
     #[must_use]
     pub fn new(options: ClientOptions) -> Self {
-        Self::with_optional_observer(options, None)
+        Self::with_optional_observer(options, None, false)
     }
 
     /// Creates a client that reports its commands and reads to an observer.
     #[must_use]
     pub fn with_observer(options: ClientOptions, observer: Arc<dyn ClientObserver>) -> Self {
-        Self::with_optional_observer(options, Some(observer))
+        Self::with_optional_observer(options, Some(observer), false)
+    }
+
+    /// Creates a client whose calls outlast their timeouts while they make progress.
+    #[cfg(feature = "store")]
+    pub(crate) fn patient(options: ClientOptions) -> Self {
+        Self::with_optional_observer(options, None, true)
+    }
+
+    /// Creates the client that an engine uses.
+    #[cfg(all(simulated, feature = "store"))]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_engine(options: ClientOptions) -> Self {
+        Self::patient(options)
+    }
+
+    pub(crate) fn is_patient(&self) -> bool {
+        self.shared.is_patient
+    }
+
+    /// Waits until any address is resolved, because a slow name server would use up the first call's time.
+    ///
+    /// Returns an address for each node, as far as they are known then.
+    #[cfg(feature = "store")]
+    pub(crate) async fn resolve_names(&self) -> Vec<String> {
+        /// A resolver usually gives each of up to three name servers 5 s.
+        const LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
+        let dialer = &self.shared.dialer;
+        let addresses = &dialer.options.addresses;
+        if !addresses.is_empty() {
+            let lookups = addresses.iter().map(|address| Box::pin(dialer.names.resolve(address)));
+            _ = tokio::time::timeout(LOOKUP_TIMEOUT, futures_util::future::select_ok(lookups))
+                .await;
+        }
+        dialer.nodes()
+    }
+
+    /// Moves to a node that reaches the leader, if there is a choice. Such a node knows the current members.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn prefer_serving_node(&self) {
+        if self.resolve_names().await.len() > 1 {
+            self.request(attempts::probe(), CONNECT_TIMEOUT).await;
+        }
+    }
+
+    /// Returns the cluster's `raft.clock_bound` and `raft.election_timeout`, if a node has named them.
+    #[cfg(feature = "store")]
+    pub(crate) fn timing(&self) -> Option<[Duration; 2]> {
+        let read = |ms: &AtomicU64| Duration::from_millis(ms.load(Ordering::Acquire));
+        let timing_ms = &self.shared.announced.timing_ms;
+        (!read(&timing_ms[1]).is_zero()).then(|| timing_ms.each_ref().map(read))
     }
 
     fn with_optional_observer(
         options: ClientOptions,
         observer: Option<Arc<dyn ClientObserver>>,
+        is_patient: bool,
     ) -> Self {
         let shared = SharedState {
-            options,
+            dialer: Dialer::new(options),
+            is_patient,
             observer,
             main_task: OnceLock::new(),
             replica_task: OnceLock::new(),
             request_permits: Semaphore::new(limit!(CLIENT_REQUESTS_MAX)),
             next_request_id: AtomicU64::new(1),
-            lag_ms: Arc::default(),
-            own_cluster: OwnCluster::default(),
+            announced: Arc::default(),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -234,7 +296,7 @@ impl Client {
     /// The deadlines that a client returns are in log time. Add the lag to get the time of day.
     #[must_use]
     pub fn lag_ms(&self) -> i64 {
-        self.shared.lag_ms.load(Ordering::Relaxed)
+        self.shared.announced.lag_ms.load(Ordering::Relaxed)
     }
 
     /// Returns true if a key is present.
@@ -448,20 +510,20 @@ impl Client {
         // Each node has its own replica of the eventually consistent (CRDT) data, and a client only
         // reads its own writes while it stays with one node. Replica requests therefore get their
         // own task and connection, which need not switch nodes when a Raft request fails.
-        let SharedState { options, own_cluster, .. } = &*self.shared;
-        let spawn = |lag_ms| ConnectionTask::spawn(options.clone(), own_cluster.clone(), lag_ms);
+        let SharedState { dialer, is_patient, .. } = &*self.shared;
+        let spawn = |announced| ConnectionTask::spawn(dialer.clone(), *is_patient, announced);
         match request {
             ClientRequest::Replica(..) => {
                 self.shared.replica_task.get_or_init(|| spawn(Arc::default()))
             }
-            _ => self.shared.main_task.get_or_init(|| spawn(Arc::clone(&self.shared.lag_ms))),
+            _ => self.shared.main_task.get_or_init(|| spawn(Arc::clone(&self.shared.announced))),
         }
     }
 }
 
 impl std::fmt::Debug for Client {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Client").field(&self.shared.options).finish()
+        f.debug_tuple("Client").field(&self.shared.dialer.options).finish()
     }
 }
 
@@ -495,7 +557,7 @@ impl Drop for CancelOnDrop {
 
 impl ClientOptions {
     /// Connects to a node, in the newest format version that the node knows.
-    async fn connect(&self, address: &str) -> Result<Connection, TransportError> {
+    async fn connect(&self, names: &Names, address: &str) -> Result<Connection, TransportError> {
         let greeting = Greeting {
             role: Role::Client,
             cluster: None,
@@ -507,7 +569,7 @@ impl ClientOptions {
             return local::connect(&socket, &greeting, CONNECT_TIMEOUT).await;
         }
         let limits = TimeLimits::overall(CONNECT_TIMEOUT);
-        connect_within(limits, ALL_FORMATS, address, &self.secret, &greeting).await
+        connect_within(limits, ALL_FORMATS, names, address, &self.secret, &greeting).await
     }
 }
 

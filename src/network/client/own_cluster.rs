@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::{CONNECT_TIMEOUT, ClientOptions};
+use super::CONNECT_TIMEOUT;
 use crate::adapters::transport::{Connection, TransportError};
 use crate::core::raft::ClusterId;
 use crate::core::raft::lineage::Generation;
@@ -18,18 +18,16 @@ use crate::network::protocol::{
     ClientFrame, ClientRequest, ClientResponse, MemberStatus, NodeFrame, Phase,
 };
 
+/// Ids from here on belong to the requests that a client makes for itself. Callers never reach them.
+pub const FIRST_OWN_ID: u64 = u64::MAX / 2;
+
 /// The latest restored cluster that any connection of a client has used.
 #[derive(Clone, Default)]
 pub struct OwnCluster(Arc<Mutex<Option<Generation>>>);
 
 impl OwnCluster {
-    /// Connects to a node, unless it belongs to an earlier cluster.
-    pub async fn connect(
-        &self,
-        options: &ClientOptions,
-        address: &str,
-    ) -> Result<Connection, TransportError> {
-        let mut connection = options.connect(address).await?;
+    /// Returns a new connection, unless its node belongs to an earlier cluster.
+    pub async fn admit(&self, mut connection: Connection) -> Result<Connection, TransportError> {
         if !self.excludes(connection.peer.cluster) {
             return Ok(connection);
         }
@@ -84,16 +82,30 @@ impl OwnCluster {
 
 /// Returns the status of the node on an idle connection, or None if it belongs to no cluster.
 pub(crate) async fn ask_for_status(connection: &mut Connection) -> Option<Box<MemberStatus>> {
-    // The later requests of the connection never reach this id.
-    let (id, timeout_ms) = (u64::MAX / 2, CONNECT_TIMEOUT.as_millis() as u64);
-    let frame = ClientFrame::Request { id, timeout_ms, request: ClientRequest::Status };
+    let ClientResponse::Status(status) = ask(connection, ClientRequest::Status).await? else {
+        return None;
+    };
+    let Phase::Member(member) = status.phase else { return None };
+    Some(member)
+}
+
+/// Sends a request on an idle connection. The node's announcements stay for the next reader.
+pub async fn ask(connection: &mut Connection, request: ClientRequest) -> Option<ClientResponse> {
+    // A node frees an id a moment after its response, so the two kinds of questions share none.
+    let id = FIRST_OWN_ID + u64::from(request != ClientRequest::Status);
+    let frame =
+        ClientFrame::Request { id, timeout_ms: CONNECT_TIMEOUT.as_millis() as u64, request };
     connection.sender.push(&frame.encode()).ok()?;
     connection.sender.flush().await.ok()?;
+    let mut others = Vec::new();
     loop {
-        let frame = NodeFrame::decode(connection.receiver.receive().await.ok()??).ok()?;
-        if let NodeFrame::Response { response: ClientResponse::Status(status), .. } = frame {
-            let Phase::Member(member) = status.phase else { return None };
-            return Some(member);
+        let frame = connection.receiver.receive().await.ok()??;
+        match NodeFrame::decode(frame.clone()).ok()? {
+            NodeFrame::Response { id: answered, response } if answered == id => {
+                connection.receiver.put_back(others);
+                return Some(response);
+            }
+            _ => others.push(frame),
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -60,10 +61,14 @@ pub struct PendingRequest {
     pub request: ClientRequest,
     /// Time by which the node must respond. For a watch, only the first response must meet it.
     pub deadline: Instant,
+    /// The deadline before any extension.
+    first_deadline: Instant,
+    /// Time at which the request was last sent, if it needs the leader.
+    pub asked_at: Option<Instant>,
     pub response_sender: ResponseSender,
     /// Number of times that the client has sent the request.
     pub times_sent: u32,
-    /// Number of times that a node has refused the request because it has met another cluster.
+    /// Number of times that a node has refused the request for a reason of its own.
     pub refusals: usize,
     /// Time at which the request times out, or None for a running watch, which has no time limit.
     timeout_at: Option<Instant>,
@@ -98,6 +103,31 @@ impl PendingRequests {
     /// Returns true if the client has sent a request that is not safe to send again.
     pub fn has_sent_unrepeatable(&self) -> bool {
         self.requests.values().any(|pending| pending.was_sent() && !pending.request.is_repeatable())
+    }
+
+    /// Returns true if a new connection would have to carry a long write again.
+    pub fn has_sent_long_write(&self) -> bool {
+        const LONG_WRITE_BYTES: u64 = 32 << 10;
+        self.requests.values().filter(|it| it.was_sent()).any(|pending| {
+            matches!(&pending.request, ClientRequest::Write(it) if it.action.put_bytes() >= LONG_WRITE_BYTES)
+        })
+    }
+
+    /// Returns the time since which a request has been waiting for the leader.
+    pub fn oldest_question(&self) -> Option<Instant> {
+        self.requests.values().filter(|it| it.timeout_at.is_some()).find_map(|it| it.asked_at)
+    }
+
+    /// Gives each request at least `time` from now, but at most `extension_max` more than it had at first.
+    pub fn extend_deadlines(&mut self, time: Duration, extension_max: Duration) {
+        let until = Instant::now() + time;
+        for (timeout_at, id) in Vec::from_iter(self.timeouts.range(..(until, 0)).copied()) {
+            let Some(pending) = self.requests.get_mut(&id) else { continue };
+            let latest = until.min(pending.first_deadline + extension_max);
+            let extension = latest.saturating_duration_since(pending.deadline);
+            pending.deadline += extension;
+            self.set_timeout(id, Some(timeout_at + extension));
+        }
     }
 
     /// Records that the node has executed none of the requests that are not safe to send again.
@@ -156,6 +186,8 @@ impl PendingRequest {
         Self {
             request,
             deadline,
+            first_deadline: deadline,
+            asked_at: None,
             response_sender,
             times_sent: 0,
             refusals: 0,

@@ -15,6 +15,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -48,6 +49,8 @@ struct Line {
     /// Locked by the first one.
     front: tokio::sync::Mutex<()>,
     has_write_ended: Notify,
+    /// Size of the puts of all writes that wait or run, in bytes.
+    running_bytes: AtomicU64,
 }
 
 /// Client session and the writes that [`ClusterSession::resolve`] can send again.
@@ -90,13 +93,25 @@ impl ClusterSession {
         &self.access
     }
 
+    /// Returns the size of the puts that a new write would wait behind, in bytes.
+    #[cfg(feature = "store")]
+    pub(crate) fn running_bytes(&self) -> u64 {
+        self.line.running_bytes.load(Ordering::Relaxed)
+    }
+
     /// Executes an action exactly once. If the session is full, the write first waits for its turn.
     ///
     /// # Errors
     /// If the outcome is unknown, `details.operation` contains the id of the write for
     /// [`ClusterSession::resolve`].
     pub async fn write(&self, action: Action, timeout: Duration) -> Result<CommandResult> {
-        let deadline = Instant::now() + timeout.min(TIMEOUT_WITHOUT_OVERFLOW);
+        let _counted = RunningBytes::add(&self.line.running_bytes, action.put_bytes());
+        let timeout = timeout.min(TIMEOUT_WITHOUT_OVERFLOW);
+        if matches!(&self.access, ClusterAccess::Client(client) if client.is_patient()) {
+            // The search for a node must not leave the write too little time for a known outcome.
+            self.open_if_needed(Instant::now() + timeout).await?;
+        }
+        let deadline = Instant::now() + timeout;
         // The client session can expire at any time. Then start over in a new session.
         loop {
             self.open_if_needed(deadline).await?;
@@ -162,7 +177,7 @@ impl ClusterSession {
     }
 
     /// Opens a client session in the cluster, unless one is open already.
-    async fn open_if_needed(&self, deadline: Instant) -> Result<()> {
+    pub(crate) async fn open_if_needed(&self, deadline: Instant) -> Result<()> {
         if !self.lock_state().client_session.needs_opening() {
             return Ok(());
         }
@@ -303,6 +318,22 @@ impl SessionState {
         if self.client_session.id() == Some(session) {
             self.client_session.mark_expired();
         }
+    }
+}
+
+/// Guard that counts the bytes of a write until it is dropped.
+struct RunningBytes<'a>(&'a AtomicU64, u64);
+
+impl<'a> RunningBytes<'a> {
+    fn add(total: &'a AtomicU64, bytes: u64) -> Self {
+        total.fetch_add(bytes, Ordering::Relaxed);
+        Self(total, bytes)
+    }
+}
+
+impl Drop for RunningBytes<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Ordering::Relaxed);
     }
 }
 

@@ -17,7 +17,6 @@
 
 mod exposition;
 mod metric_writer;
-mod readiness;
 mod serve;
 
 use std::net::SocketAddr;
@@ -31,7 +30,7 @@ use tokio::task::JoinHandle;
 use crate::adapters::fork::Marked;
 use crate::core::types::error::{Error, Result};
 use crate::network::node::NodeHandle;
-use readiness::Readiness;
+use crate::network::node::Readiness;
 use serve::Service;
 
 /// Reserved address for an [`HttpServer`]. Reserve it before you open the node, so that an address

@@ -19,11 +19,11 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::exposition::{self, NodeMetrics};
-use super::readiness::Readiness;
 use crate::adapters::fork::Marked;
 use crate::core::types::limits::{
     HTTP_CONNECTION_MS_MAX, HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_PROBE_MS_MAX,
 };
+use crate::network::node::Readiness;
 use crate::network::node::{DetailedStatus, NodeHandle};
 
 const METRICS: &str = "/metrics";

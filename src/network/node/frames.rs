@@ -10,12 +10,14 @@
 //! 4 gossip            a gossip message (docs/design/gossip.md)
 //! 5 cluster full      nothing
 //! 6 name taken        address of the member that uses the name
+//! 7 places blocked    names of the stopped members, as one text; before format version 4, type 5
 //! ```
 
 use bytes::Bytes;
 
 use super::membership::{JoinRejection, JoinRequest};
 use super::metadata::NodeMetadata;
+use crate::core::kv::DEADLINES_FORMAT;
 use crate::core::raft::{Envelope, Hello, read_member, write_member};
 use crate::core::types::codec::{DecodeError, Reader, Writer};
 use crate::network::protocol::read_flag;
@@ -27,6 +29,7 @@ const JOIN_REQUEST: u8 = 3;
 const GOSSIP: u8 = 4;
 const CLUSTER_FULL: u8 = 5;
 const NAME_TAKEN: u8 = 6;
+const PLACES_BLOCKED: u8 = 7;
 
 /// Estimated memory overhead of each frame in a send queue, in bytes.
 const OVERHEAD_BYTES: usize = 256;
@@ -47,6 +50,16 @@ pub(super) enum Frame {
 }
 
 impl Frame {
+    /// Replaces a frame that an older format version lacks.
+    pub fn in_format(self, format: u8) -> Self {
+        match self {
+            Self::JoinRejected(JoinRejection::PlacesBlocked(_)) if format <= DEADLINES_FORMAT => {
+                Self::JoinRejected(JoinRejection::ClusterFull)
+            }
+            frame => frame,
+        }
+    }
+
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::with_capacity(64);
         match self {
@@ -64,6 +77,10 @@ impl Frame {
             Self::JoinRejected(JoinRejection::NameTaken(address)) => {
                 writer.byte(NAME_TAKEN);
                 writer.bytes(address.as_bytes());
+            }
+            Self::JoinRejected(JoinRejection::PlacesBlocked(names)) => {
+                writer.byte(PLACES_BLOCKED);
+                writer.bytes(names.as_bytes());
             }
             Self::Gossip(message) => {
                 writer.byte(GOSSIP);
@@ -85,6 +102,9 @@ impl Frame {
             // A gossip message is never empty, so an empty one is an error.
             GOSSIP if body_len > 0 => Self::Gossip(reader.raw(body_len, "a gossip message")?),
             CLUSTER_FULL => Self::JoinRejected(JoinRejection::ClusterFull),
+            PLACES_BLOCKED => {
+                Self::JoinRejected(JoinRejection::PlacesBlocked(reader.text("names")?))
+            }
             NAME_TAKEN => {
                 let address = reader.text("an address")?;
                 Self::JoinRejected(JoinRejection::NameTaken(address))

@@ -13,12 +13,13 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use crate::core::kv::{Command, StateMachine};
 use crate::core::raft::{Failure, FailureReason, Request, Success};
 use crate::core::types::clock::Clock;
-use crate::network::protocol::{AppliedWrite, NodeStatus, Phase};
+use crate::network::protocol::{AppliedWrite, MemberStatus, NodeStatus, Phase};
 
 use super::driver_inbox::{DetailedStatus, Input, PendingRequest, ResponseSender};
 use super::format::FormatPhase;
 use super::health::Health;
 use super::metrics::Metrics;
+use super::receipts::SlowLinks;
 use super::replica_driver::CrdtHandle;
 use crate::core::types::limits::{NODE_INBOX_MAX, crossed};
 
@@ -38,6 +39,9 @@ pub struct NodeHandle {
     /// Limits how many backups the node sends to all clients at the same time.
     pub(super) backup_permits: Arc<Semaphore>,
     pub(super) direct_reads: Arc<DirectReads>,
+    pub(super) slow_links: SlowLinks,
+    /// `raft.clock_bound` and `raft.election_timeout`, in milliseconds.
+    pub(super) timing_ms: [u64; 2],
 }
 
 /// The permission of a sole member to read its published state without asking it.
@@ -238,7 +242,11 @@ impl NodeHandle {
         let mut details = response.await.ok()?;
         details.status.crdt = self.crdt.status().await.map(Box::new);
         if let Phase::Member(member) = &mut details.status.phase {
-            let reasons = member.waits_for.take().into_iter().chain(self.crdt.waits_for());
+            let has_leader = member.raft.leader.is_some();
+            let vote = (has_leader && self.health.borrow().awaits_vote)
+                .then(|| MemberStatus::AWAITS_VOTE.into());
+            let reasons =
+                member.waits_for.take().into_iter().chain(vote).chain(self.crdt.waits_for());
             member.waits_for = reasons.reduce(|first, second| format!("{first}; {second}"));
         }
         Some(details)

@@ -31,6 +31,8 @@ pub(crate) struct Health {
     pub is_disk_stalled: bool,
     /// True if the node can't confirm that it has the changes of the other members.
     pub is_behind: bool,
+    /// True if the node serves, but the cluster needs its vote before another node may stop.
+    pub awaits_vote: bool,
     pub service: Service,
 }
 

@@ -1,9 +1,13 @@
-//! Outgoing connections to other nodes, with one task and one bounded queue for each address.
+//! Outgoing connections to other nodes.
 //!
-//! A link connects when there is something to send, and sends all waiting frames together. While
-//! there is nothing to send, it sends keepalives. If a frame cannot be sent in time, the link drops
-//! it and reports the member as unreachable; Raft and gossip repeat what matters. A slow member
-//! therefore costs a limited amount of memory and delays nothing else.
+//! The link to an address has two *lanes*, each with a task, a bounded queue and a connection. The
+//! bulk lane carries data, in order. Heartbeats and answers use the quick lane, so that they never
+//! wait behind a long message.
+//!
+//! A lane connects when there is something to send, and sends all waiting frames together. While
+//! there is nothing to send, it sends keepalives. If its `receipts` stop, it drops its connection and
+//! reports the member as unreachable; Raft and gossip repeat what matters. A slow member therefore
+//! costs a limited amount of memory and delays nothing else.
 //!
 //! Connections between nodes are one-way: a node sends on connections that it opened and receives
 //! on those that others opened. Two nodes never have to agree on which connection to keep.
@@ -14,13 +18,14 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep_until, timeout};
-use tracing::{debug, warn};
+use tokio::time::{Instant, sleep_until};
+use tracing::{debug, info, warn};
 
 use super::driver_inbox::Input;
 use super::events::NET;
@@ -29,13 +34,15 @@ use super::frames::Frame;
 use super::metrics::{ConnectionKind, Metrics};
 use super::options::{NodeObserver, NodeOptions};
 use super::owned_task::OwnedTask;
+use super::receipts::{RECEIPT_DELAY, SLOW_RECEIPT, SlowLinks, Traffic};
 use crate::adapters::transport::{
-    Connection, Greeting, Secret, TimeLimits, TransportError, connect_within,
+    Connection, FrameSender, Greeting, Names, RECEIPTS_FORMAT, Secret, TimeLimits, TransportError,
+    connect_within,
 };
 use crate::core::raft::{ClusterId, Envelope, RaftId};
 use crate::core::types::limits::{LINK_BYTES_MAX, crossed, exceeds, limit, reaches};
 
-/// Time limit for one attempt to connect, including the handshake.
+/// Time limit for one attempt to connect, including the handshake. It grows with the election timeout.
 const LINK_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for opening the TCP connection, before the handshake.
 ///
@@ -44,18 +51,18 @@ const LINK_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Minimum time between two connection attempts.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(500);
-/// Time limit for sending a batch of frames. The connection is closed after it.
+/// Time for which a peer that sends no receipts may take no data. The connection is closed after it.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest wait for a receipt while other traffic with the peer is slow.
+const CROWDED_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval at which this node sends keepalives on an otherwise idle connection to a peer.
 pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Time after which an unused link may be closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of frames that a link sends together.
 const FLUSH_FRAMES_MAX: usize = 256;
-/// A peer has reconnected quickly if it connects twice within this many connection timeouts.
-///
-/// A peer reconnects when it gets no responses, so our own connection to that peer may be dead.
-const QUICK_RECONNECT_TIMEOUTS: u32 = 4;
+/// Time after which a name that has led to a node with another address is resolved again.
+const OTHER_ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of peers whose announced addresses this node remembers.
 const ANNOUNCEMENTS_MAX: usize = 256;
 
@@ -69,6 +76,11 @@ pub(super) struct Links {
     pub raft_inbox: mpsc::WeakSender<Input>,
     metrics: Arc<Metrics>,
     observer: Option<Arc<dyn NodeObserver>>,
+    pub names: Names,
+    pub slow_links: SlowLinks,
+    traffic: Traffic,
+    /// Configured addresses, each of which may stand for several nodes.
+    seeds: Vec<String>,
     links: BTreeMap<String, Link>,
     /// Address that each peer announced when it last connected to this node.
     announced_addresses: BTreeMap<RaftId, Announcement>,
@@ -97,16 +109,20 @@ impl Announcement {
     }
 }
 
-/// Queue and state of the connection to one address. Dropping the link closes the connection.
+/// The connections to one address. Dropping the link closes them.
 struct Link {
+    quick: Lane,
+    bulk: Lane,
+    last_used: Instant,
+}
+
+struct Lane {
     frames: mpsc::UnboundedSender<Frame>,
     status: Arc<LinkStatus>,
-    created: Instant,
-    last_used: Instant,
     _task: OwnedTask,
 }
 
-/// State that a [`Link`] shares with its [`LinkTask`].
+/// State that a [`Lane`] shares with its [`LinkTask`].
 #[derive(Default)]
 struct LinkStatus {
     /// Size of the queued frames in bytes.
@@ -123,6 +139,10 @@ struct LinkTask {
     connection_timeout: Duration,
     raft_inbox: mpsc::WeakSender<Input>,
     metrics: Arc<Metrics>,
+    names: Names,
+    slow_links: SlowLinks,
+    traffic: Traffic,
+    is_bulk: bool,
 }
 
 impl Links {
@@ -132,6 +152,7 @@ impl Links {
         raft_inbox: mpsc::WeakSender<Input>,
         metrics: Arc<Metrics>,
         format_phase: watch::Receiver<FormatPhase>,
+        slow_links: SlowLinks,
     ) -> Self {
         // To connect to a peer, we need the cluster's secret and a greeting that introduces us.
         let secret = options.network.as_ref().map(|network| network.secret.clone());
@@ -141,9 +162,18 @@ impl Links {
             raft_inbox,
             metrics,
             observer: options.observer().cloned(),
+            names: Names::default(),
+            slow_links,
+            traffic: Traffic::Raft,
+            seeds: options.network.iter().flat_map(|network| network.join.clone()).collect(),
             links: BTreeMap::new(),
             announced_addresses: BTreeMap::new(),
         }
+    }
+
+    /// Makes these the links of gossip. They keep the names resolved for an election in Raft.
+    pub fn for_gossip(self, of_raft: &Self) -> Self {
+        Self { traffic: Traffic::OutgoingGossip, names: of_raft.names.clone(), ..self }
     }
 
     /// Sets the cluster id that this node sends in the handshake of each new connection.
@@ -167,10 +197,14 @@ impl Links {
         }
     }
 
-    /// Closes the connection to an address, so that the next message opens a new one. Returns false
-    /// if there was no connection.
-    pub fn disconnect(&mut self, address: &str) -> bool {
-        self.close_link_older_than(address, Duration::ZERO)
+    /// Sends a frame to an address, or to each of its nodes if it is a configured name with several.
+    pub fn send_to_all_at(&mut self, address: &str, frame: Frame) {
+        if !self.seeds.iter().any(|seed| seed == address) {
+            return self.send_frame(address, frame);
+        }
+        for address in self.names.nodes_at(address) {
+            self.send_frame(&address, frame.clone());
+        }
     }
 
     /// Handles an incoming connection from a peer.
@@ -180,31 +214,13 @@ impl Links {
         announced_address: String,
         member_list_address: Option<String>,
     ) {
-        // A peer reconnects quickly when our responses do not reach it, so our link may be dead.
-        let now = Instant::now();
-        if self.has_connected_recently(id, now) {
-            self.close_possibly_dead_link(&announced_address);
-        }
-
         // We respond at the announced address until the peer's address in the member list changes.
         let announcement = Announcement {
             address: announced_address,
             member_list_address_at_connect: member_list_address,
-            received_at: now,
+            received_at: Instant::now(),
         };
         self.record_announcement(id, announcement);
-    }
-
-    fn close_possibly_dead_link(&mut self, address: &str) {
-        // The peer has waited a whole connection timeout for our responses. A link that we opened
-        // more recently than that isn't to blame, so we close only an older one.
-        self.close_link_older_than(address, self.connection_timeout);
-    }
-
-    fn has_connected_recently(&self, id: RaftId, now: Instant) -> bool {
-        let Some(announcement) = self.announced_addresses.get(&id) else { return false };
-        let age = now - announcement.received_at;
-        crossed!(QUICK_RECONNECT_TIMEOUTS, age < QUICK_RECONNECT_TIMEOUTS * self.connection_timeout)
     }
 
     fn record_announcement(&mut self, id: RaftId, announcement: Announcement) {
@@ -222,18 +238,6 @@ impl Links {
                 self.announced_addresses.remove(&evicted);
             }
         }
-    }
-
-    /// Closes the connection to an address if it has existed for at least `age_min`. Returns true
-    /// if it was closed.
-    fn close_link_older_than(&mut self, address: &str, age_min: Duration) -> bool {
-        let Some(link) = self.links.get(address) else { return false };
-        let is_connected = link.status.is_connected.load(Ordering::Relaxed);
-        let must_close = is_connected && link.created.elapsed() >= age_min;
-        if must_close {
-            self.links.remove(address);
-        }
-        must_close
     }
 
     /// Returns the most recent address of a peer, or None if no address is known.
@@ -260,6 +264,11 @@ impl Links {
 
     /// Adds a frame to the queue for an address. Drops the frame if the queue is full.
     pub fn send_frame(&mut self, address: &str, frame: Frame) {
+        let is_bulk = matches!(&frame, Frame::Message(envelope) if envelope.is_bulk());
+        self.send_in_lane(address, frame, is_bulk);
+    }
+
+    pub fn send_in_lane(&mut self, address: &str, frame: Frame, is_bulk: bool) {
         // A node that runs without a network has no credentials, and sends nothing.
         let Some(credentials) = &self.credentials else { return };
         let accepts_no_connections = address.is_empty();
@@ -275,21 +284,33 @@ impl Links {
         let now = Instant::now();
         if !self.links.contains_key(address) {
             self.links.retain(|_, link| !reaches!(now - link.last_used, IDLE_TIMEOUT));
-            let link = self.spawn_link(address, credentials);
-            self.links.insert(address.to_owned(), link);
+            let [quick, bulk] = [false, true].map(|it| self.spawn_lane(address, credentials, it));
+            self.links.insert(address.to_owned(), Link { quick, bulk, last_used: now });
         }
         let link = self.links.get_mut(address).expect("the link was created above");
         link.last_used = now;
 
+        let Link { quick, bulk, .. } = &self.links[address];
+        self.enqueue(if is_bulk { bulk } else { quick }, frame);
+        // A handshake takes three round trips, after which the first data would seem lost.
+        if quick.status.is_connected.load(Ordering::Relaxed)
+            && !bulk.status.is_connected.load(Ordering::Relaxed)
+            && bulk.status.queued_bytes.load(Ordering::Relaxed) == 0
+        {
+            self.enqueue(bulk, Frame::Keepalive);
+        }
+    }
+
+    fn enqueue(&self, lane: &Lane, frame: Frame) {
         // Drop the frame if the queue is full, so that a slow peer cannot use up our memory.
         let frame_bytes = frame.memory_bytes();
-        let queued_bytes = &link.status.queued_bytes;
+        let queued_bytes = &lane.status.queued_bytes;
         if exceeds!(queued_bytes.load(Ordering::Relaxed) + frame_bytes, LINK_BYTES_MAX) {
             return report_lost(&self.raft_inbox, [&frame]);
         }
         queued_bytes.fetch_add(frame_bytes, Ordering::Relaxed);
         // Sending cannot fail, because the receiving task lives as long as the link.
-        let _ = link.frames.send(frame);
+        let _ = lane.frames.send(frame);
     }
 
     /// Returns true if a simulator has cut the network between this node and an address.
@@ -298,7 +319,7 @@ impl Links {
     }
 
     /// Starts the task that connects to an address and sends frames.
-    fn spawn_link(&self, address: &str, credentials: &Credentials) -> Link {
+    fn spawn_lane(&self, address: &str, credentials: &Credentials, is_bulk: bool) -> Lane {
         let (sender, frames) = mpsc::unbounded_channel();
         let status = Arc::new(LinkStatus::default());
         let task = LinkTask {
@@ -309,15 +330,12 @@ impl Links {
             connection_timeout: self.connection_timeout,
             raft_inbox: self.raft_inbox.clone(),
             metrics: Arc::clone(&self.metrics),
+            names: self.names.clone(),
+            slow_links: self.slow_links.clone(),
+            traffic: self.traffic,
+            is_bulk,
         };
-        let now = Instant::now();
-        Link {
-            frames: sender,
-            status,
-            created: now,
-            last_used: now,
-            _task: OwnedTask::spawn(task.run()),
-        }
+        Lane { frames: sender, status, _task: OwnedTask::spawn(task.run()) }
     }
 }
 
@@ -332,7 +350,9 @@ impl LinkTask {
             let started = Instant::now();
             let Credentials { secret, greeting, format_phase } = &self.credentials;
             let formats = format_phase.borrow().formats_of_peers();
-            match connect_within(time_limits, formats, &self.address, secret, greeting).await {
+            match connect_within(time_limits, formats, &self.names, &self.address, secret, greeting)
+                .await
+            {
                 Ok(connection) => {
                     has_last_attempt_failed = false;
                     self.send_until_disconnected(connection, first_frame).await;
@@ -340,7 +360,7 @@ impl LinkTask {
                 Err(why) => {
                     reaches!(started.elapsed(), DIAL_TIMEOUT);
                     reaches!(started.elapsed(), LINK_CONNECT_TIMEOUT);
-                    let is_first_failure = !has_last_attempt_failed;
+                    let is_first_failure = !has_last_attempt_failed && !self.is_bulk;
                     self.report_connect_failure(&why, is_first_failure);
                     has_last_attempt_failed = true;
 
@@ -355,12 +375,12 @@ impl LinkTask {
         }
     }
 
-    const fn time_limits(&self) -> TimeLimits {
+    fn time_limits(&self) -> TimeLimits {
         TimeLimits {
             // Limit for trying all of the peer's IP addresses, including the handshake.
-            attempt: LINK_CONNECT_TIMEOUT,
+            attempt: LINK_CONNECT_TIMEOUT.max(self.connection_timeout * 3 / 2),
             // Limit for opening the TCP connection to one IP address.
-            dial: DIAL_TIMEOUT,
+            dial: DIAL_TIMEOUT.max(self.connection_timeout / 2),
             // Once connected, TCP gives up if sent data stays unacknowledged for this long.
             unacknowledged: Some(self.connection_timeout),
         }
@@ -375,9 +395,13 @@ impl LinkTask {
         let _gauge_guard = self.metrics.track_open_connection(ConnectionKind::ToMember);
 
         self.status.is_connected.store(true, Ordering::Relaxed);
-        self.subtract_from_queued_bytes(&first_frame);
+        let member = connection.peer.id.filter(|_| self.is_bulk && self.traffic == Traffic::Raft);
         self.send_frames(connection, first_frame).await;
         self.status.is_connected.store(false, Ordering::Relaxed);
+        // Nobody knows which of the last frames have arrived.
+        if let Some((member, inbox)) = member.zip(self.raft_inbox.upgrade()) {
+            _ = inbox.try_send(Input::Unreachable(member));
+        }
 
         let address = &self.address;
         debug!(target: NET, node = self.node_name(), address, "a connection to a member has ended");
@@ -400,65 +424,83 @@ impl LinkTask {
     /// Sends frames until the connection fails or the link is dropped.
     async fn send_frames(&mut self, connection: Connection, first_frame: Frame) {
         let Connection { mut sender, mut receiver, peer } = connection;
-        // A name whose address has changed may have led to another node. Resolve it again soon,
-        // but not so soon that the peer takes it for a sign of a dead link.
-        let lifetime = (QUICK_RECONNECT_TIMEOUTS + 1) * self.connection_timeout;
-        let is_name = self.address.parse::<SocketAddr>().is_err();
-        let end = (is_name && peer.address != self.address).then(|| Instant::now() + lifetime);
+        let (format, connected_at) = (receiver.format, Instant::now());
+        let has_receipts = format >= RECEIPTS_FORMAT;
+        let patience =
+            if has_receipts { self.connection_timeout + RECEIPT_DELAY } else { FLUSH_TIMEOUT };
+        // A name whose address has changed may have led to another node.
+        let is_doubtful =
+            self.address.parse::<SocketAddr>().is_err() && peer.address != self.address;
+
         let mut batch = vec![first_frame];
+        // While the lane waits for a sign of the peer: since when, and the size of its buffer then.
+        let mut unconfirmed = None;
+        let mut timer = pin!(sleep_until(connected_at));
         loop {
-            // Buffer the frames, so that they go out together.
-            for frame in &batch {
-                let bytes = frame.encode();
-                match sender.push(&bytes) {
-                    Ok(()) => self.metrics.sent(ConnectionKind::ToMember).add(bytes.len() as u64),
-                    // The frame is too long, or the connection has failed and the flush will too.
-                    Err(_) => report_lost(&self.raft_inbox, [frame]),
-                }
+            self.buffer(batch.drain(..), &mut sender, format);
+            if sender.buffered() > 0 && unconfirmed.is_none() {
+                unconfirmed = Some((Instant::now(), sender.buffered()));
+                timer.as_mut().reset(Instant::now() + patience);
             }
-
-            // If the flush fails, we can't tell which frames have arrived, so all count as lost.
-            let flushed = timeout(FLUSH_TIMEOUT, sender.flush()).await;
-            let is_sent = matches!(flushed, Ok(Ok(())));
-            if !is_sent {
-                return report_lost(&self.raft_inbox, &batch);
-            }
-
-            if end.is_some_and(|end| end <= Instant::now()) {
-                return;
-            }
-
-            // The peer responds on a connection of its own, so it can only close this one. Without
-            // noticing that, the link would lose its first frames after a restart of the peer.
-            let next_batch = tokio::select! {
+            let is_flushed = sender.buffered() == 0;
+            let is_confirmed = tokio::select! {
                 biased;
-                _ = receiver.receive() => None,
-                next_batch = self.next_batch() => next_batch,
+                receipt = receiver.receive() => {
+                    let Ok(Some(receipt)) = receipt else { return };
+                    if receipt == SLOW_RECEIPT {
+                        self.slow_links.record(peer.id, self.traffic);
+                    }
+                    true
+                }
+                () = &mut timer => match unconfirmed {
+                    None => sender.push(&Frame::Keepalive.encode()).is_ok(),
+                    Some((_, before)) if !has_receipts && sender.buffered() < before => true,
+                    Some((since, _)) if since.elapsed() < CROWDED_TIMEOUT && self.slow_links.is_crowded(peer.id) => {
+                        timer.as_mut().reset(Instant::now() + RECEIPT_DELAY);
+                        false
+                    }
+                    Some(_) => return self.report_silence(&peer),
+                },
+                flushed = sender.flush(), if !is_flushed => {
+                    if flushed.is_err() || is_doubtful && connected_at.elapsed() > OTHER_ADDRESS_TIMEOUT {
+                        return;
+                    }
+                    !has_receipts
+                }
+                count = self.frames.recv_many(&mut batch, limit!(FLUSH_FRAMES_MAX)), if is_flushed => {
+                    reaches!(count, FLUSH_FRAMES_MAX);
+                    if count == 0 {
+                        return;
+                    }
+                    false
+                }
             };
-            let Some(next_batch) = next_batch else { return };
-            batch = next_batch;
+            if is_confirmed {
+                unconfirmed = None;
+                timer.as_mut().reset(Instant::now() + KEEPALIVE_INTERVAL);
+            }
         }
     }
 
-    /// Waits for the next frames to send. Returns a keepalive frame if none arrive in time.
-    ///
-    /// Returns None if the queue is closed.
-    async fn next_batch(&mut self) -> Option<Vec<Frame>> {
-        let mut batch = Vec::new();
-        let receiving = self.frames.recv_many(&mut batch, limit!(FLUSH_FRAMES_MAX));
-        let Ok(frame_count) = timeout(KEEPALIVE_INTERVAL, receiving).await else {
-            return Some(vec![Frame::Keepalive]);
-        };
+    /// Moves frames to the buffer of the connection, so that they go out together.
+    fn buffer(&self, frames: impl Iterator<Item = Frame>, sender: &mut FrameSender, format: u8) {
+        for frame in frames {
+            self.subtract_from_queued_bytes(&frame);
+            let frame = frame.in_format(format);
+            let bytes = frame.encode();
+            match sender.push(&bytes) {
+                Ok(()) => self.metrics.sent(ConnectionKind::ToMember).add(bytes.len() as u64),
+                Err(_too_long) => report_lost(&self.raft_inbox, [&frame]),
+            }
+        }
+    }
 
-        reaches!(frame_count, FLUSH_FRAMES_MAX);
-        let is_queue_closed = frame_count == 0;
-        if is_queue_closed {
-            return None;
+    fn report_silence(&self, peer: &Greeting) {
+        crossed!(RECEIPT_DELAY, true);
+        if let Some(id) = peer.id.filter(|_| !self.is_bulk && self.traffic == Traffic::Raft) {
+            let node = self.node_name();
+            info!(target: NET, node, %id, "reconnects to a member that does not respond");
         }
-        for frame in &batch {
-            self.subtract_from_queued_bytes(frame);
-        }
-        Some(batch)
     }
 
     fn drop_frame(&self, frame: Frame) {
@@ -497,6 +539,7 @@ fn report_lost<'a>(
 #[cfg(test)]
 mod tests {
     use tokio::net::TcpListener;
+    use tokio::time::timeout;
 
     use super::*;
     use crate::adapters::transport::{Role, accept};
@@ -524,8 +567,11 @@ mod tests {
             },
             frames,
             status: Arc::default(),
-            // TCP must not give up first.
-            connection_timeout: Duration::from_secs(600),
+            connection_timeout: FLUSH_TIMEOUT,
+            names: Names::default(),
+            slow_links: SlowLinks::default(),
+            traffic: Traffic::Raft,
+            is_bulk: true,
             raft_inbox: mpsc::channel(1).0.downgrade(),
             metrics: Arc::default(),
         };

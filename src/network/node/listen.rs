@@ -7,13 +7,13 @@
 
 use std::future::pending;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
 use super::client_connections::serve;
@@ -25,10 +25,11 @@ use super::links::KEEPALIVE_INTERVAL;
 use super::metrics::{ConnectionKind, ConnectionRejection};
 use super::options::NodeObserver;
 use super::owned_task::OwnedTask;
+use super::receipts::{RECEIPT, RECEIPT_DELAY, SLOW_RECEIPT, Traffic};
 use super::replica_driver::ClusterMembers;
 use crate::adapters::fork::Marked;
 use crate::adapters::transport::{
-    FrameReceiver, Greeting, Role, Secret, TransportError, accept, turn_away,
+    Arrival, Connection, Greeting, RECEIPTS_FORMAT, Role, Secret, TransportError, accept, turn_away,
 };
 use crate::core::kv::{DEADLINES_FORMAT, NEWEST_FORMAT};
 use crate::core::types::limits::{CONNECTIONS_MAX, HANDSHAKE_MS_MAX, crossed, limit, reaches};
@@ -130,6 +131,11 @@ impl Acceptor {
         let accepting = accept(stream, &self.secret, &greeting, HANDSHAKE_TIMEOUT);
         let connection = match accepting.await {
             Ok(connection) => connection,
+            // A health check hangs up, and so does a client that has found another node.
+            Err(why @ (TransportError::Cut { .. } | TransportError::Broken { .. })) => {
+                self.node.metrics.rejections(ConnectionRejection::Handshake).add(1);
+                return debug!(target: NET, node = greeting.name, %from, %why, "has rejected a connection");
+            }
             Err(error) => {
                 crossed!(HANDSHAKE_MS_MAX, matches!(error, TransportError::Timeout { .. }));
                 let why = error.to_string();
@@ -137,7 +143,7 @@ impl Acceptor {
             }
         };
 
-        let remote = connection.peer;
+        let remote = connection.peer.clone();
         if self.is_foreign(&remote) {
             return self.refuse_foreign(remote, from).await;
         }
@@ -146,7 +152,7 @@ impl Acceptor {
         let (name, role) = (&remote.name, remote.role);
         debug!(target: NET, node = own_name, %from, name, ?role, "has accepted a connection");
         match role {
-            Role::Peer => self.receive_from_peer(connection.receiver, remote, from).await,
+            Role::Peer => self.receive_from_peer(connection, from).await,
             Role::Client => {
                 let goodbye_after = self.observer.and_then(|observer| observer.goodbye_after());
                 let closing = async {
@@ -201,12 +207,8 @@ impl Acceptor {
     }
 
     /// Receives the frames of another node until the connection ends.
-    async fn receive_from_peer(
-        &self,
-        mut receiver: FrameReceiver,
-        peer: Greeting,
-        from: SocketAddr,
-    ) {
+    async fn receive_from_peer(&self, connection: Connection, from: SocketAddr) {
+        let Connection { peer, mut sender, mut receiver } = connection;
         // The metrics count this connection as open until we return.
         let metrics = &self.node.metrics;
         let _open_connection = metrics.track_open_connection(ConnectionKind::FromMember);
@@ -226,43 +228,66 @@ impl Acceptor {
             }
         }
 
-        while let Some(bytes) = next_frame(&mut receiver).await {
-            // This node may have got its cluster after the handshake.
-            if self.is_foreign(&peer) {
-                return self.refuse_foreign(peer, from).await;
-            }
-            if is_outdated() {
-                return self.refuse_older_node(peer, from).await;
-            }
-            metrics.received(ConnectionKind::FromMember).add(bytes.len() as u64);
-            let Ok(frame) = Frame::decode(bytes) else { return };
-            let input = match frame {
-                Frame::Keepalive => continue,
-                Frame::Message(envelope) => Input::Message(envelope),
-                Frame::Hello(hello) => Input::Hello(hello),
-                Frame::JoinRequest(request) => Input::JoinRequest(request),
-                Frame::JoinRejected(reason) => Input::JoinRejected(reason),
-                // Gossip is for the CRDT replicas. They have their own queue, which drops messages
-                // when it is full, so that gossip never delays Raft.
-                Frame::Gossip(message) => {
-                    let gossip_queue = &self.node.crdt.gossip;
-                    gossip_queue.send(message);
-                    continue;
-                }
+        // Only a whole frame shows what the connection carries.
+        let mut traffic = &[Traffic::Raft, Traffic::IncomingGossip][..];
+        let (mut timer, mut owes_receipt) = (pin!(sleep(PEER_SILENCE_TIMEOUT)), false);
+        loop {
+            let arrival = tokio::select! {
+                biased;
+                _ = sender.flush(), if sender.buffered() > 0 => continue,
+                arrival = receiver.next_arrival(), if !(owes_receipt && timer.is_elapsed()) => Some(arrival),
+                () = &mut timer => None,
             };
-            let has_node_stopped = self.node.inbox.send(input).await.is_err();
-            if has_node_stopped {
-                return;
+            let receipt = match arrival {
+                // This node may have got its cluster after the handshake.
+                _ if self.is_foreign(&peer) => return self.refuse_foreign(peer, from).await,
+                _ if is_outdated() => return self.refuse_older_node(peer, from).await,
+                Some(Arrival::Frame(bytes)) => {
+                    if !std::mem::replace(&mut owes_receipt, true) {
+                        timer.as_mut().reset(Instant::now() + RECEIPT_DELAY);
+                    }
+                    metrics.received(ConnectionKind::FromMember).add(bytes.len() as u64);
+                    let Ok(frame) = Frame::decode(bytes) else { return };
+                    match frame {
+                        Frame::Keepalive => {}
+                        Frame::Gossip(_) => traffic = &[Traffic::IncomingGossip],
+                        _ => traffic = &[Traffic::Raft],
+                    }
+                    if self.deliver(frame).await { continue } else { return }
+                }
+                Some(Arrival::Slow) => {
+                    traffic.iter().for_each(|it| self.node.slow_links.record(peer.id, *it));
+                    SLOW_RECEIPT
+                }
+                Some(Arrival::Closed) => return,
+                None if crossed!(PEER_SILENCE_TIMEOUT, !owes_receipt) => return,
+                None => RECEIPT,
+            };
+            if format >= RECEIPTS_FORMAT && sender.buffered() == 0 {
+                _ = sender.push(receipt);
             }
+            owes_receipt = false;
+            timer.as_mut().reset(Instant::now() + PEER_SILENCE_TIMEOUT);
         }
     }
-}
 
-/// Receives the next frame. Returns None if the connection has ended, failed or gone silent.
-async fn next_frame(receiver: &mut FrameReceiver) -> Option<Bytes> {
-    let received = timeout(PEER_SILENCE_TIMEOUT, receiver.receive()).await;
-    crossed!(PEER_SILENCE_TIMEOUT, received.is_err());
-    received.ok()?.ok().flatten()
+    /// Passes a frame to the task that handles it. Returns false if the node has stopped.
+    async fn deliver(&self, frame: Frame) -> bool {
+        let input = match frame {
+            Frame::Keepalive => return true,
+            Frame::Message(envelope) => Input::Message(envelope),
+            Frame::Hello(hello) => Input::Hello(hello),
+            Frame::JoinRequest(request) => Input::JoinRequest(request),
+            Frame::JoinRejected(reason) => Input::JoinRejected(reason),
+            // Gossip is for the CRDT replicas. They have their own queue, which drops messages
+            // when it is full, so that gossip never delays Raft.
+            Frame::Gossip(message) => {
+                self.node.crdt.gossip.send(message);
+                return true;
+            }
+        };
+        self.node.inbox.send(input).await.is_ok()
+    }
 }
 
 /// Returns the maximum number of connections per listening socket.

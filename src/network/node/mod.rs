@@ -13,9 +13,10 @@
 //! - `metadata`: what nodes publish about themselves, for example whether they may vote.
 //! - `membership`: rules by which the leader adds, promotes and demotes members.
 //! - `driver_inbox` and `frames`: messages to the driver, and messages to other nodes.
-//! - `links`: tasks that send frames to other nodes.
+//! - `receipts` and `links`: tasks that send frames to other nodes, and learn whether they arrive.
 //! - `replica_driver`: task that runs gossip and the CRDT replicas, independently of the driver.
 //! - `handle`: access to the running tasks, for clients and for the same process.
+//! - `readiness`: the answer to `/readyz`.
 //! - `raft_driver`: task that runs the Raft node. It first creates a cluster or finds one to join.
 //! - `client_connections`: tasks that handle the requests of clients.
 //! - `listen`: tasks that accept connections of nodes and clients.
@@ -56,11 +57,13 @@ mod namespace_settings;
 mod options;
 mod owned_task;
 mod raft_driver;
+#[cfg(any(feature = "http", simulated))]
+mod readiness;
+mod receipts;
 mod replica_driver;
 pub(crate) mod replica_requests;
 mod restore;
 mod saved;
-mod unanswered;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -110,6 +113,11 @@ pub use metrics::{
 };
 pub use options::{NetworkOptions, NodeObserver, NodeOptions};
 use raft_driver::Driver;
+#[cfg(all(feature = "http", not(simulated)))]
+pub(crate) use readiness::Readiness;
+#[cfg(simulated)]
+#[doc(hidden)]
+pub use readiness::Readiness;
 use replica_driver::ClusterMembers;
 pub use replica_driver::CrdtHandle;
 #[cfg(feature = "cli")]
@@ -218,12 +226,10 @@ impl ClusterNode {
         let mut monitor = HealthMonitor::default();
         let disk_timer = monitor.watch_disk(&raft, "Raft log");
         let (storage, recovered, identity) = open_storage(raft, options.storage, random.id).await?;
-        let replica_disk = match crdt {
-            Some(disk) => {
-                Some(replica_driver::open_disk(disk, &mut monitor, &options, &identity).await?)
-            }
-            None => None,
-        };
+        let mut disk = None;
+        if let Some(crdt) = crdt {
+            disk = Some(replica_driver::open_disk(crdt, &mut monitor, &options, &identity).await?);
+        }
 
         // Raft publishes the members to the CRDT replicas, and gossip reports which nodes are up.
         let members = ClusterMembers { cluster: identity.cluster, ..ClusterMembers::default() };
@@ -236,7 +242,7 @@ impl ClusterNode {
         let format_phase = watch::Sender::new(FormatPhase::at_start(recovered.identity.as_deref()));
         let (crdt, channels) = replica_driver::channels(
             &options,
-            replica_disk.is_some(),
+            disk.is_some(),
             format_phase.subscribe(),
             monitor.health.subscribe(),
             members.subscribe(),
@@ -250,25 +256,27 @@ impl ClusterNode {
             monotonic: Arc::clone(&options.monotonic),
             metrics: Arc::default(),
             direct_reads: Arc::default(),
+            slow_links: receipts::SlowLinks::default(),
+            timing_ms: [options.raft.clock_bound_ms, options.raft.election_ms()],
             backup_permits: Arc::new(Semaphore::new(CLIENT_BACKUPS_MAX)),
         };
 
-        log_node_start(&options, &identity);
         let listeners = start_listeners(&options, &identity, &handle, &members_receiver).await?;
+        let links = new_links(&options, &identity, &handle);
         let context = replica_driver::Context {
             options: options.clone(),
             own_id: MemberId(identity.id.0),
             start_number: identity.start,
             seed: random.seed,
             metadata,
-            links: new_links(&options, &identity, &handle),
+            links: new_links(&options, &identity, &handle).for_gossip(&links),
             members: members_receiver,
             gossip: gossip_sender,
             metrics: Arc::clone(&handle.metrics),
             driver: handle.inbox.downgrade(),
         };
         let driver = Driver {
-            links: new_links(&options, &identity, &handle),
+            links,
             options,
             identity,
             metrics: Arc::clone(&handle.metrics),
@@ -284,7 +292,7 @@ impl ClusterNode {
             gossip,
             members,
         };
-        let replicas = replica_driver::start(context, channels, replica_disk);
+        let replicas = replica_driver::start(context, channels, disk);
         let driver = tokio::spawn(driver.run(storage, recovered));
         Ok(Self { handle, driver, listeners: Mutex::new(listeners), replicas })
     }
@@ -438,6 +446,7 @@ fn new_links(options: &NodeOptions, identity: &Identity, node: &NodeHandle) -> L
         node.inbox.downgrade(),
         Arc::clone(&node.metrics),
         node.format_phase.clone(),
+        node.slow_links.clone(),
     )
 }
 
@@ -452,13 +461,14 @@ fn greeting(options: &NodeOptions, identity: &Identity) -> Greeting {
     }
 }
 
-/// Binds the addresses of the node, and accepts connections there in new tasks.
+/// Logs and binds the addresses of the node, and accepts connections there in new tasks.
 async fn start_listeners(
     options: &NodeOptions,
     identity: &Identity,
     node: &NodeHandle,
     members: &watch::Receiver<ClusterMembers>,
 ) -> Result<Vec<JoinHandle<()>>> {
+    log_node_start(options, identity);
     let Some(network) = &options.network else { return Ok(Vec::new()) };
 
     // Bind every address first, so that no task is left running if a bind fails.

@@ -55,6 +55,11 @@ pub(crate) const LAG_ID: u64 = u64::MAX;
 /// Request id of the response with which a node of a restored cluster announces that, before its first
 /// other response. The response is a `Chunk` with the cluster id and a revision, both fixed.
 pub(crate) const RESTORED_ID: u64 = u64::MAX - 1;
+/// Request id of the response with which a node announces its `raft.clock_bound` and its
+/// `raft.election_timeout`. The response is a `Chunk` with the milliseconds of both, fixed.
+pub(crate) const TIMING_ID: u64 = u64::MAX - 2;
+/// Request id of the responses with which a node reports that long requests are still arriving.
+pub(crate) const RECEIVING_ID: u64 = u64::MAX - 3;
 /// Frame type of a keepalive, in both directions.
 const KEEPALIVE: u8 = 0;
 

@@ -118,6 +118,8 @@ impl MemberStatus {
     pub(crate) const COPIES_REPLICAS: &str = "the node has yet to copy the data of the CRDT stores";
     pub(crate) const PASSES_WRITES_ON: &str = "the node passes its CRDT writes on, and then stops";
 
+    pub(crate) const AWAITS_VOTE: &str = "the node has yet to get its vote";
+
     /// Returns the state of the CRDT replicas in one word, if they keep the node from being ready.
     #[cfg(feature = "grpc")]
     pub(crate) fn unready_replicas(&self) -> Option<&'static str> {

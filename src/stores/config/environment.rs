@@ -26,6 +26,12 @@ pub(crate) fn trim_quotes(text: &str) -> &str {
     unquoted('"').or_else(|| unquoted('\'')).map_or(text, str::trim)
 }
 
+/// Returns the items of a list that is separated by commas or blanks. Empty items are left out.
+pub(crate) fn split_list(list: &str) -> impl Iterator<Item = &str> {
+    let items = trim_quotes(list).split(|c: char| c == ',' || c.is_whitespace());
+    items.map(trim_quotes).filter(|item| !item.is_empty())
+}
+
 impl Environment {
     /// Returns the value of an environment variable, or None if it is not set or not UTF-8.
     pub(super) fn variable(&self, name: &str) -> Option<String> {

@@ -64,7 +64,7 @@ pub use entry::{EntryKind, RegistryEntry, SkippedEntry};
 pub use entry_id::EntryId;
 pub use environment::Environment;
 #[cfg(feature = "cli")]
-pub(crate) use environment::trim_quotes;
+pub(crate) use environment::{split_list, trim_quotes};
 pub use kv::KvEntry;
 pub use load::{Config, LoadOptions};
 #[cfg(feature = "sql")]

@@ -40,7 +40,7 @@ impl Config {
         let mut options = ClusterOptions::new("client", source::absolute(Path::new(".")));
         options.secret_file = Some(source::absolute(secret_file.as_ref()));
         options.raft.role = RaftRole::Client;
-        for address in addresses.split(',').map(str::trim).filter(|it| !it.is_empty()) {
+        for address in super::environment::split_list(addresses) {
             options.membership.join_addrs.push(HostAddress::parse(address, CLIENT_PORT)?);
         }
         if options.membership.join_addrs.is_empty() {

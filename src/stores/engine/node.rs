@@ -37,7 +37,9 @@ impl OpenNode {
     /// - `INTERNAL` if the folder is damaged.
     pub async fn open(options: &ClusterOptions, entries: &[RegistryEntry]) -> Result<Self> {
         if options.raft.role == RaftRole::Client {
-            return Self::client_of_cluster(options);
+            let client = Self::client_of_cluster(options)?;
+            client.resolve_names().await;
+            return Ok(client);
         }
         Ok(Self::direct(RunningNode::start(options, entries, None, None).await??))
     }
@@ -49,21 +51,32 @@ impl OpenNode {
 
     pub(super) fn client_of_cluster(options: &ClusterOptions) -> Result<Self> {
         let servers = options.membership.join_addrs.iter().map(ToString::to_string).collect();
-        client_options(options, servers).map(Self::client)
+        client_options(options, servers).map(Client::patient).map(Self::client)
+    }
+
+    pub(super) async fn resolve_names(&self) {
+        if let ClusterAccess::Client(client) = self.session.access() {
+            client.resolve_names().await;
+        }
     }
 
     pub(super) fn client_of_socket(options: &ClusterOptions) -> Self {
         let addresses = local::address_of(&NodeFolders::new(options).socket).into_iter().collect();
-        Self::client(ClientOptions { addresses, secret: local::SECRET, name: options.name.clone() })
+        let name = options.name.clone();
+        Self::client(Client::new(ClientOptions { addresses, secret: local::SECRET, name }))
     }
 
     /// Returns None if the node has no port for clients.
     pub(super) fn client_of_port(options: &ClusterOptions) -> Option<Result<Self>> {
-        Some(client_options(options, vec![client_address(options)?]).map(Self::client))
+        Some(
+            client_options(options, vec![client_address(options)?])
+                .map(Client::new)
+                .map(Self::client),
+        )
     }
 
-    fn client(options: ClientOptions) -> Self {
-        let session = ClusterSession::new(ClusterAccess::Client(Client::new(options)));
+    fn client(client: Client) -> Self {
+        let session = ClusterSession::new(ClusterAccess::Client(client));
         Self { running: None, session: Arc::new(session) }
     }
 

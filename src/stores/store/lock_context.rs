@@ -12,6 +12,9 @@ use super::update_turns::Turns;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::limits::LOCK_RELEASE_MS_MAX;
 
+/// Defaults of `raft.clock_bound` and `raft.election_timeout`.
+const DEFAULT_TIMING: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(1)];
+
 /// The part of an engine that its locks and updates need.
 pub(crate) struct LockContext {
     /// Maximum difference between the clocks of the voters.
@@ -32,8 +35,8 @@ impl Default for LockContext {
     /// Returns the context for a cluster with the default options.
     fn default() -> Self {
         Self {
-            clock_bound: Duration::from_secs(10),
-            election_timeout: Duration::from_secs(1),
+            clock_bound: DEFAULT_TIMING[0],
+            election_timeout: DEFAULT_TIMING[1],
             is_closing: watch::Sender::new(false),
             lines: Mutex::default(),
             updates: Turns::default(),
@@ -44,6 +47,15 @@ impl Default for LockContext {
 }
 
 impl LockContext {
+    /// Returns the clock bound and the election timeout of the cluster, or greater configured ones.
+    pub(super) fn timing(&self, announced: Option<[Duration; 2]>) -> [Duration; 2] {
+        let own = [self.clock_bound, self.election_timeout];
+        let Some(announced) = announced else { return own };
+        [0, 1].map(|i| {
+            if own[i] == DEFAULT_TIMING[i] { announced[i] } else { announced[i].max(own[i]) }
+        })
+    }
+
     /// Returns the virtual time, if the store is explored.
     pub(super) fn virtual_time(&self) -> Option<UnixMillis> {
         #[cfg(feature = "explore")]

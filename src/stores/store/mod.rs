@@ -249,6 +249,12 @@ pub trait Store: Send + Sync {
         Ok(None)
     }
 
+    /// Returns `raft.clock_bound` and `raft.election_timeout`, if the store is a client of a cluster.
+    #[doc(hidden)]
+    async fn cluster_timing(&self) -> Result<Option<[std::time::Duration; 2]>> {
+        Ok(None)
+    }
+
     /// Stops the store's background tasks. The engine calls this once, when it shuts down.
     async fn close(&self) {}
 }

@@ -44,6 +44,9 @@ use crate::network::node::{GaugeGuard, Health, NodeHandle, PublishedState};
 
 /// Time limit of each operation on the store, for example of a read or a write.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that a write gets in addition for each byte, in microseconds. It crosses up to three links.
+const MICROS_PER_BYTE: u64 = 10;
+const EXTRA_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Linearizable store, backed by one keyspace of a Raft cluster.
 pub struct RaftStore {
@@ -91,9 +94,15 @@ impl RaftStore {
         }
     }
 
+    /// Returns the time limit of a write, which travels behind the other writes of the session.
+    fn timeout_for(&self, action: &Action) -> Duration {
+        let bytes = self.session.running_bytes() + action.put_bytes();
+        TIMEOUT + Duration::from_micros(MICROS_PER_BYTE * bytes).min(EXTRA_TIME_MAX)
+    }
+
     /// Executes an action on the cluster, and returns the reply of the state machine.
     async fn execute(&self, action: &Action) -> Result<CommandResult> {
-        match self.session.write(action.clone(), TIMEOUT).await? {
+        match self.session.write(action.clone(), self.timeout_for(action)).await? {
             CommandResult::Refused(rejection) => Err(rejection_error(&rejection, action)),
             reply => Ok(self.in_wall_time(reply)),
         }
@@ -257,13 +266,22 @@ impl Store for RaftStore {
     async fn resolve(&self, write_id: &str, rights: &Rights) -> Result<ResolvedWrite> {
         // We retry a write whose outcome is unknown. Callers share the session, so first check that
         // this caller may execute the write.
+        let mut timeout = TIMEOUT;
         if let Some(action) = self.session.unresolved_action(write_id) {
+            timeout = self.timeout_for(&action);
             self.check_access_to_writes(&action, rights)?;
         }
 
         // This fails if `write_id` is unknown. The cluster executes the write at most once.
-        let (action, reply) = self.session.resolve(write_id, TIMEOUT).await?;
+        let (action, reply) = self.session.resolve(write_id, timeout).await?;
         to_resolved_write(&action, self.in_wall_time(reply))
+    }
+
+    async fn cluster_timing(&self) -> Result<Option<[Duration; 2]>> {
+        let ClusterAccess::Client(client) = self.session.access() else { return Ok(None) };
+        // A node names its timing before its first response, and a lock needs the session anyway.
+        self.session.open_if_needed(tokio::time::Instant::now() + TIMEOUT).await?;
+        Ok(client.timing())
     }
 
     async fn open_session(&self) -> Result<SessionId> {
@@ -292,7 +310,8 @@ impl Store for RaftStore {
             return transaction_results(action.writes(), self.execute(&action).await?);
         }
         let command = Command { session: stamp, action: action.clone() };
-        match self.session.access().write(command, TIMEOUT).await.answer {
+        let timeout = self.timeout_for(&command.action);
+        match self.session.access().write(command, timeout).await.answer {
             Ok(applied) => {
                 repeatable_transaction_results(&action, self.in_wall_time(applied.reply))
             }

@@ -21,10 +21,18 @@ static int read_word(const char *name, char word[256]) {
     return count == 1;
 }
 
-// The file of a name has its address. No name goes to a resolver.
+// The file of a name has its addresses, separated by commas. No name goes to a resolver.
+// The file "lookup" has the seconds that each answer takes.
 int getaddrinfo(const char *name, const char *port, const struct addrinfo *hints, struct addrinfo **found) {
-    char address[256];
-    return name && read_word(name, address) ? REAL(getaddrinfo)(address, port, hints, found) : EAI_NONAME;
+    char word[256], *rest = word;
+    if (read_word("lookup", word)) sleep(atoi(word));
+    if (!name || !read_word(name, word)) return EAI_NONAME;
+    while (rest) {
+        int error = REAL(getaddrinfo)(strsep(&rest, ","), port, hints, found);
+        if (error) return error;
+        while (*found) found = &(*found)->ai_next;
+    }
+    return 0;
 }
 
 int clock_gettime(clockid_t id, struct timespec *time) {

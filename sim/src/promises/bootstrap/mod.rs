@@ -27,9 +27,17 @@ pub(crate) struct BootstrapChecker {
 }
 
 impl BootstrapChecker {
-    /// Returns true if `cluster` is already running, and the node has never agreed to start one.
+    /// Returns true if `cluster` is already running, and the node has no pledge that binds it.
     pub fn joins_existing_cluster(&self, id: RaftId, cluster: ClusterId) -> bool {
-        !self.saved_pledges.contains_key(&id) && self.started_clusters.contains_key(&cluster)
+        self.saved_pledges.get(&id).is_none_or(|pledge| self.is_void(pledge))
+            && self.started_clusters.contains_key(&cluster)
+    }
+
+    /// Returns true if a founder has a greater pledge, or another cluster has started instead.
+    fn is_void(&self, pledge: &BootstrapAgreement) -> bool {
+        let mut others = pledge.founders.iter().filter_map(|it| self.saved_pledges.get(&it.id));
+        !self.started_clusters.contains_key(&pledge.cluster)
+            && (self.has_cluster() || others.any(|other| other.cluster > pledge.cluster))
     }
 
     /// Returns true if a node will wait forever for the other initial members to start its cluster.
@@ -42,12 +50,12 @@ impl BootstrapChecker {
             return false;
         }
 
-        // The cluster never starts if a founder is gone or has made a different pledge.
-        pledge.founders.iter().any(|founder| {
-            let founder_pledge = self.saved_pledges.get(&founder.id);
-            let has_different_pledge = founder_pledge.is_some_and(|saved| saved != pledge);
-            !node_exists(founder.id) || has_different_pledge
-        })
+        pledge.founders.iter().any(|founder| !node_exists(founder.id))
+    }
+
+    /// Returns true if two nodes have pledged to start different clusters.
+    pub fn has_rival_pledges(&self) -> bool {
+        BTreeSet::from_iter(self.saved_pledges.values().map(|pledge| pledge.cluster)).len() > 1
     }
 
     /// Returns true if any saved agreement to start a cluster lists this node as an initial member.
@@ -133,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn bootstrap_is_stuck_when_a_founder_disagrees_or_is_gone() {
+    fn bootstrap_is_stuck_only_when_a_founder_is_gone() {
         let mut checker = BootstrapChecker::default();
         let founders_of_a = [NODE_1, NODE_2];
         let founders_of_b = [NODE_2, NODE_3];
@@ -142,7 +150,7 @@ mod tests {
         save_pledge(&mut checker, NODE_1, CLUSTER_A, &founders_of_a);
         save_pledge(&mut checker, NODE_2, CLUSTER_B, &founders_of_b);
         let all_nodes_exist = |_: RaftId| true;
-        assert!(checker.is_bootstrap_stuck(NODE_1, all_nodes_exist));
+        assert!(!checker.is_bootstrap_stuck(NODE_1, all_nodes_exist));
 
         // Node 2 needs node 3, which can still make its pledge as long as it exists.
         let all_but_node_3_exist = |id: RaftId| id != NODE_3;

@@ -1,4 +1,4 @@
-//! A founder never changes or loses its pledge.
+//! A founder never loses its pledge, and changes it only if that cluster can no longer start.
 //!
 //! Otherwise, the founder could start a second cluster, and clients would see two separate stores.
 //! Checked whenever a node saves its identity or reads it at a restart.
@@ -10,16 +10,19 @@ use crate::names::MemberName;
 
 pub(crate) const PLEDGE_NEVER_CHANGES: Promise = Promise {
     name: "pledged once",
-    sentence: "a founder keeps its pledge after every crash and never makes another one",
+    sentence: "a founder keeps its pledge after every crash, and for as long as that cluster can start",
 };
 
 impl BootstrapChecker {
     /// Checks that a node has kept its agreement to start a cluster, and records that agreement.
     pub fn check_and_record_pledge(&mut self, identity: &Identity) -> Result<(), Violation> {
-        // A pledge is a node's durable agreement to start a cluster. It must never change.
+        // A pledge is a node's durable agreement to start a cluster.
         let previous_pledge = self.saved_pledges.get(&identity.id);
         let current_pledge = identity.pledge.as_ref();
-        if previous_pledge.is_some() && previous_pledge != current_pledge {
+        let may_change = previous_pledge.is_none_or(|previous| {
+            self.is_void(previous) && current_pledge.is_some_and(|it| it.cluster > previous.cluster)
+        });
+        if !may_change && previous_pledge != current_pledge {
             return Err(PLEDGE_NEVER_CHANGES
                 .broken(format!(
                     "{} had saved the pledge to {}, and now has {}",

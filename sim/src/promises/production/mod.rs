@@ -5,6 +5,7 @@ mod answered_in_time;
 mod applied_once;
 mod operations;
 mod programs;
+mod service;
 mod waits_for_the_deadline;
 
 pub(crate) use answered_in_time::{ANSWERED_IN_TIME, is_overdue};
@@ -15,6 +16,7 @@ pub(crate) use operations::{
     WRITES_NEED_NO_TIMER,
 };
 pub(crate) use programs::*;
+pub(crate) use service::*;
 pub(crate) use waits_for_the_deadline::check_timeout_is_not_early;
 
 use super::{Promise, Violation};

@@ -207,6 +207,9 @@ impl RaftPart<'_> {
             // We notify the protocol of the save, so that it can send the pledge to the peers.
             BootstrapWrite::Agreement(identity) => {
                 self.raft.checker.bootstraps.check_and_record_pledge(&identity)?;
+                if self.raft.checker.bootstraps.has_rival_pledges() {
+                    self.run.coverage.count_situation(Situation::FoundersSplit);
+                }
                 let pledged_cluster_id =
                     identity.pledge.as_ref().map_or(0, |pledge| pledge.cluster.0);
                 self.run.record_text(Some(index), "has saved its pledge", pledged_cluster_id);
@@ -324,9 +327,7 @@ impl RaftPart<'_> {
     }
 
     fn wipe_stuck_nodes(&mut self) -> Result<(), Violation> {
-        // A new cluster starts only once all of its members have promised to start it, and a
-        // promise is final. For example, node A promises to start a cluster with node B. If B has
-        // promised to start a cluster with C instead, or if B no longer exists, A is stuck forever.
+        // A node that has pledged to start a cluster with a node that no longer exists waits for ever.
         for index in self.hosts.indexes() {
             let host = &self.hosts[index];
             let node_exists = |id| self.hosts.with_id(id).is_some();
@@ -368,8 +369,6 @@ impl RaftPart<'_> {
     }
 
     fn wipe_and_restart_stuck_node(&mut self, index: HostIndex) -> Result<(), Violation> {
-        self.run.coverage.count_situation(Situation::FoundersSplit);
-
         // The node is stuck waiting for peers that will never start a cluster with it. An empty
         // disk lets it begin afresh.
         self.stop_and_wipe(index)?;

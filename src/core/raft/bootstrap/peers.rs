@@ -146,7 +146,7 @@ impl Peers {
     /// Returns a peer's agreement to form a new cluster, or None if the peer has reported no
     /// agreement.
     pub fn agreement_of(&self, id: RaftId) -> Option<&BootstrapAgreement> {
-        // An old message counts too, because a node never changes its agreement.
+        // An old message counts too, because a node leaves no agreement that all founders accept.
         self.last_hello(id)?.agreement()
     }
 

@@ -185,6 +185,27 @@ fn clusters_never_share_a_founding_node() {
 }
 
 #[test]
+fn fewer_than_twice_the_expected_nodes_form_one_cluster() {
+    for seed in 1..600 {
+        let expected = 2 + seed % 3;
+        let mut simulation = Simulation::new(2 * expected - 1, expected as usize, seed);
+        for tick in 0..60 {
+            simulation.tick(tick * TICK_MS, if tick < 40 { 60 + seed % 35 } else { 0 });
+            if tick < 40 && simulation.random_below(10) == 0 {
+                simulation.restart_random_node();
+            }
+        }
+
+        let cluster_of = |(id, node): (&RaftId, &Bootstrap)| match node.status(now(60 * TICK_MS)) {
+            BootstrapStatus::Join { cluster, .. } => Some(cluster),
+            _ => simulation.cluster_by_node.get(id).copied(),
+        };
+        let clusters: BTreeSet<_> = simulation.nodes.iter().map(cluster_of).collect();
+        assert!(clusters.len() == 1 && !clusters.contains(&None), "seed {seed}: {clusters:?}");
+    }
+}
+
+#[test]
 fn new_cluster_forms_without_the_join_only_node() {
     // There are four nodes, and a new cluster needs exactly three.
     let node_count = 4;
@@ -253,6 +274,15 @@ fn start_time_adds_the_age_of_a_hello_to_the_peers_clock() {
     // The start time is the median of the clocks. With only two, the earlier one is the median.
     let BootstrapAgreement { at: start_time, .. } = proposed_agreement(&mut node);
     assert_eq!(start_time, UnixMillis(4_500));
+}
+
+#[test]
+fn node_with_addresses_for_two_clusters_waits_to_meet_the_others() {
+    let mut node = Bootstrap { address_count: 4, ..node_with_lowest_id(2) };
+    for (ms, proposes) in [(0, false), (MEETING_MS - 1, false), (MEETING_MS, true)] {
+        node.handle_hello(Hello::from_founder(member(2), UnixMillis(ms)), now(ms));
+        assert_eq!(starts_to_form_a_cluster(&mut node), proposes);
+    }
 }
 
 #[test]

@@ -131,7 +131,7 @@ impl Node {
 
     /// Returns the id of the client request that created a log entry. Returns None unless the
     /// client sent the request to this node.
-    fn own_request_in(&self, entry: &Entry) -> Option<RequestId> {
+    pub(super) fn own_request_in(&self, entry: &Entry) -> Option<RequestId> {
         let encoded_origin = entry.context.clone();
         self.own_request(decode_origin(encoded_origin))
     }

@@ -136,8 +136,7 @@ impl Node {
             _ => {}
         }
 
-        // If raft-rs rejects the message, treat the message as lost.
-        let _ = self.raw_node.step(message);
+        self.step_raft(message);
     }
 
     /// Returns true if this node may reject a candidate because its own priority is higher.

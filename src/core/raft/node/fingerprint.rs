@@ -42,6 +42,7 @@ impl Node {
             // Only a real node has limits, and without them the quota has no effect.
             quota: _,
             writes,
+            last_loss_ms: _,
             reads,
             membership_change_request,
             snapshots,

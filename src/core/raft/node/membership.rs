@@ -241,6 +241,18 @@ impl Node {
         activity
     }
 
+    /// Returns true if a member has told this leader that it has the last addition or removal.
+    #[cfg(feature = "node")]
+    pub(crate) fn has_confirmed_members(&self, id: RaftId) -> bool {
+        self.replication_progress(id).is_some_and(|it| it.matched >= self.members_changed_at)
+    }
+
+    /// Returns true if another node has connected since this node started.
+    #[cfg(feature = "node")]
+    pub(crate) fn has_met(&self, id: RaftId) -> bool {
+        self.known_formats.contains_key(&id)
+    }
+
     /// Returns true if this node is the leader, and has applied a log entry that it appended after
     /// its election.
     ///

@@ -6,6 +6,7 @@
 //! - `ready` processes the output of raft-rs: messages, entries to persist and committed entries.
 //! - `apply` applies committed commands to the state machine.
 //! - `leading` adds timestamps to commands and proposes them on the leader.
+//! - `flow` limits what the leader sends to a slow follower.
 //! - `writes` and `reads` track requests until they end.
 //! - `clock_checks` compares the node's wall clock with the clocks of the other voters.
 //! - `snapshots` takes snapshots; `snapshot_sender` and `snapshot_receiver` transfer them.
@@ -18,6 +19,7 @@ mod clock_checks;
 mod disk_write;
 mod elections;
 mod fingerprint;
+mod flow;
 mod format;
 mod leading;
 mod membership;
@@ -105,6 +107,8 @@ pub struct Node {
     pub(crate) quota: Quota,
 
     writes: Writes,
+    /// Monotonic time in milliseconds at which a message to the leader was last lost.
+    last_loss_ms: u64,
     reads: Reads,
     /// Id of the client request that started the membership change in progress. None unless the
     /// client sent the request to this node.
@@ -227,6 +231,7 @@ impl Node {
             known_formats: BTreeMap::new(),
             quota,
             writes: Writes::default(),
+            last_loss_ms: 0,
             reads: Reads::default(),
             membership_change_request: None,
             snapshots: Snapshots::new(snapshot.index, snapshot_size as u64),
@@ -372,8 +377,20 @@ impl Node {
     /// Reports that a message could not be delivered to another member.
     pub fn handle_unreachable(&mut self, peer: RaftId, now: Now) {
         if !self.has_stopped() {
+            if self.leader_id() == Some(peer) {
+                self.last_loss_ms = now.monotonic_ms;
+            }
             self.raw_node.report_unreachable(peer.0);
             self.process_raft_output(now);
+        }
+    }
+
+    /// Reports that long messages to or from a member are on their way, so that nothing is repeated.
+    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only connections can tell"))]
+    pub(crate) fn handle_slow_link(&mut self, peer: RaftId, now: Now) {
+        self.snapshot_sender.postpone_retry(peer, now);
+        if self.leader_id() == Some(peer) {
+            self.postpone_forwarding(now);
         }
     }
 

@@ -8,8 +8,9 @@
 //! raft-rs silently drops a ReadIndex request if there is no leader, if the leader has committed no
 //! entry of its term, or if a role changes. The node therefore repeats the request after a while
 //! and after every change of role, each time with a new id, until the reads reach their deadlines.
+//! A late response still confirms the reads of its own batch, because they preceded its request.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft::eraftpb::Message;
 use xxhash_rust::xxh3::xxh3_128;
@@ -49,7 +50,9 @@ pub(super) struct Reads {
 struct UnconfirmedBatch {
     requests: Vec<RequestId>,
     /// Monotonic time at which this node asked the leader to confirm these reads, in milliseconds.
-    sent_ms: u64,
+    ///
+    /// None once a later batch contains the reads too.
+    sent_ms: Option<u64>,
 }
 
 /// Group of reads for which the leader has reported its commit index.
@@ -76,6 +79,13 @@ impl Reads {
     /// Records the commit index (`read_index`) that the leader has reported for a batch of reads.
     pub fn confirm(&mut self, batch_id: &[u8], read_index: u64) {
         if let Some(batch) = self.unconfirmed.remove(batch_id) {
+            if batch.sent_ms.is_none() {
+                // A read may now wait long for the log, and must not be repeated all that time.
+                let confirmed = BTreeSet::from_iter(&batch.requests);
+                for later in self.unconfirmed.values_mut() {
+                    later.requests.retain(|id| !confirmed.contains(id));
+                }
+            }
             self.confirmed.push(ConfirmedBatch { requests: batch.requests, read_index });
         }
     }
@@ -83,18 +93,20 @@ impl Reads {
     /// Moves all reads that the leader has not confirmed back to the queue, so that they are sent again.
     pub fn requeue_unconfirmed(&mut self) {
         for batch in std::mem::take(&mut self.unconfirmed).into_values() {
-            self.queued.extend(batch.requests);
+            if batch.sent_ms.is_some() {
+                self.queued.extend(batch.requests);
+            }
         }
     }
 
     /// Queues reads to be sent to the leader again, if the leader has not responded within
     /// `timeout_ms`.
     fn requeue_timed_out(&mut self, timeout_ms: u64, now: Now) {
-        let timed_out = self.unconfirmed.extract_if(.., |_, batch| {
-            crossed!(READ_INDEX_TIMEOUT_HEARTBEATS, now.monotonic_ms - batch.sent_ms >= timeout_ms)
-        });
-        for (_, batch) in timed_out {
-            self.queued.extend(batch.requests);
+        for batch in self.unconfirmed.values_mut() {
+            let is_late = |sent_ms: &mut u64| now.monotonic_ms - *sent_ms >= timeout_ms;
+            if crossed!(READ_INDEX_TIMEOUT_HEARTBEATS, batch.sent_ms.take_if(is_late).is_some()) {
+                self.queued.extend(&batch.requests);
+            }
         }
     }
 
@@ -106,10 +118,8 @@ impl Reads {
             .map(|(id, _)| id)
             .collect();
 
-        // The expired reads are also listed in the queue or in a batch, so remove them there too.
-        if !expired.is_empty() {
-            self.prune_queue_and_batches();
-        }
+        // Reads that have ended may still be listed in the queue or in a batch.
+        self.prune_queue_and_batches();
         expired
     }
 
@@ -179,7 +189,7 @@ impl Node {
         // Ask the leader for its commit index, once for all queued reads (a ReadIndex request).
         let batch_id = self.next_read_batch_id();
         let requests = std::mem::take(&mut self.reads.queued);
-        let batch = UnconfirmedBatch { requests, sent_ms: now.monotonic_ms };
+        let batch = UnconfirmedBatch { requests, sent_ms: Some(now.monotonic_ms) };
         self.reads.unconfirmed.insert(batch_id.clone(), batch);
         self.raw_node.read_index(batch_id);
     }
@@ -230,7 +240,7 @@ impl Node {
 
     /// Retries unanswered ReadIndex requests, and fails the reads that have reached their deadline.
     pub(super) fn retry_reads(&mut self, now: Now) {
-        // A ReadIndex request that takes several heartbeat intervals was probably lost.
+        // A ReadIndex request that takes several heartbeat intervals may be lost.
         let heartbeat_ms = self.options.heartbeat_ticks as u64 * self.options.tick_ms;
         self.reads.requeue_timed_out(READ_INDEX_TIMEOUT_HEARTBEATS * heartbeat_ms, now);
 

@@ -337,6 +337,7 @@ impl Node {
         {
             let previous_index = message.index;
             assert_eq!(first_entry.index, previous_index + 1, "an append leaves no gap in the log");
+            self.fit_window(to, message.entries.iter().map(|entry| entry.data.len()).sum());
         }
         self.transmit(to, Body::Raft(Box::new(message)), now);
     }

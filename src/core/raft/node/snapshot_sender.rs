@@ -3,7 +3,8 @@
 //! raft-rs decides which follower needs a snapshot. Its *install message* contains only the
 //! [`SnapshotId`]. The leader holds that message back and first sends the data in chunks, a few at
 //! a time. The follower acknowledges how many bytes it has, so an interrupted transfer continues
-//! where it stopped. An empty chunk asks for such an acknowledgement.
+//! where it stopped. An empty chunk asks for such an acknowledgement. It travels behind the other
+//! chunks, so they are lost only if its acknowledgement shows no progress.
 
 use std::collections::BTreeMap;
 
@@ -52,11 +53,19 @@ struct Transfer {
     sent_bytes: u64,
     /// Monotonic time of the follower's last acknowledgement, in milliseconds.
     last_ack_ms: u64,
-    /// Monotonic time of the last sent chunk, in milliseconds.
+    /// Monotonic time of the last sent chunk or the last progress, in milliseconds.
     last_sent_ms: u64,
+    /// True if the leader has sent an empty chunk because the transfer seems stalled.
+    suspects_loss: bool,
 }
 
 impl SnapshotSender {
+    pub fn postpone_retry(&mut self, follower: RaftId, now: Now) {
+        if let Some(transfer) = self.transfers.get_mut(&follower) {
+            (transfer.last_ack_ms, transfer.last_sent_ms) = (now.monotonic_ms, now.monotonic_ms);
+        }
+    }
+
     /// Returns the cached snapshot that a message instructs a follower to install. Returns None if
     /// that snapshot is no longer cached.
     fn cached_snapshot_for(&self, install_message: &Message) -> Option<EncodedSnapshot> {
@@ -146,6 +155,7 @@ impl Node {
             sent_bytes: 0,
             last_ack_ms: now.monotonic_ms,
             last_sent_ms: now.monotonic_ms,
+            suspects_loss: false,
         };
 
         // First ask the follower how much of the snapshot it already has.
@@ -168,6 +178,12 @@ impl Node {
             return;
         }
         transfer.last_ack_ms = now.monotonic_ms;
+        let suspects_loss = std::mem::take(&mut transfer.suspects_loss);
+        if acked_bytes > transfer.acked_bytes {
+            transfer.last_sent_ms = now.monotonic_ms;
+        } else if suspects_loss {
+            transfer.sent_bytes = acked_bytes;
+        }
         transfer.acked_bytes = acked_bytes;
         // Skip any bytes that the follower already has from an earlier attempt.
         transfer.sent_bytes = transfer.sent_bytes.max(acked_bytes);
@@ -206,8 +222,7 @@ impl Node {
                 self.raw_node.report_snapshot(follower.0, SnapshotStatus::Failure);
                 self.free_cached_snapshot_if_large_and_unused();
             } else if now.monotonic_ms - transfer.last_sent_ms >= resume_after_ms {
-                // Treat unacknowledged chunks as lost, and ask the follower where to resume.
-                transfer.sent_bytes = transfer.acked_bytes;
+                transfer.suspects_loss = true;
                 transfer.last_sent_ms = now.monotonic_ms;
                 let query = transfer.progress_query();
                 self.transmit(follower, query, now);

@@ -1,14 +1,14 @@
 //! Requests that go through the log: commands and membership changes.
 //!
 //! The leader proposes a request; another member forwards it to the leader. A command is sent again
-//! after every change of leader, and after one election timeout without a result. Its client
-//! session ensures that it is applied only once. The request ends when this node applies the
-//! command, or at its deadline. At the deadline, the outcome is unknown if the command was ever
-//! sent.
+//! after every change of leader. It is also sent again after one election timeout, unless it has
+//! reached this node's log or may still be on a slow link. Its client session ensures that it is
+//! applied only once. The request ends when this node applies the command, or at its deadline. At
+//! the deadline, the outcome is unknown if the command was ever sent.
 //!
 //! A membership change is sent again only if the leader reports that it did not propose the change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -21,6 +21,9 @@ use crate::core::types::error::Outcome;
 
 /// Retry time that is always in the past. A request with this retry time is due immediately.
 const ALREADY_DUE_MS: u64 = 0;
+
+/// Size from which a command gets a second election timeout, in which a slow link can show itself.
+const LONG_COMMAND_BYTES: usize = 32 << 10;
 
 /// Writes (commands and membership changes) whose clients wait at this node for a result.
 #[derive(Debug, Default)]
@@ -226,8 +229,28 @@ impl Node {
         for id in expired {
             self.fail_write(id, self.timeout_reason());
         }
+        if due_for_retry.is_empty() {
+            return;
+        }
+
+        // An entry of the current term commits, unless the leader changes.
+        let unapplied = (self.applied_index + 1..).map_while(|index| self.log().entry(index));
+        let of_this_term = unapplied.filter(|entry| entry.term == self.term());
+        let logged: BTreeSet<_> = of_this_term.filter_map(|it| self.own_request_in(it)).collect();
         for id in due_for_retry {
-            self.send_write(id, now);
+            if logged.contains(&id) { self.record_sent(id, now) } else { self.send_write(id, now) }
+        }
+    }
+
+    /// Restarts the timers of the forwarded writes, except of those that were rejected or may be lost.
+    pub(super) fn postpone_forwarding(&mut self, now: Now) {
+        let timeout_ms = self.options.election_ms();
+        let urgent_ms =
+            (self.last_loss_ms + 2 * timeout_ms).max(now.monotonic_ms + self.options.tick_ms);
+        let attempts =
+            self.writes.waiting.values_mut().filter_map(|it| it.next_attempt_ms.as_mut());
+        for attempt_ms in attempts.filter(|ms| **ms > urgent_ms) {
+            *attempt_ms = (now.monotonic_ms + timeout_ms).max(*attempt_ms);
         }
     }
 
@@ -283,6 +306,9 @@ impl Node {
         write.was_sent = true;
         write.next_attempt_ms = match write.proposal {
             // Retrying a command is safe, because the state machine skips duplicates.
+            Proposal::Command(ref command) if command.bytes.len() >= LONG_COMMAND_BYTES => {
+                Some(now.monotonic_ms + 2 * self.options.election_ms())
+            }
             Proposal::Command(_) => Some(now.monotonic_ms + self.options.election_ms()),
             // A membership change is not retried, because a duplicate could be applied too.
             Proposal::MembershipChange(_) => None,

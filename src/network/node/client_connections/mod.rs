@@ -37,7 +37,7 @@ use super::metrics::ConnectionKind;
 use super::owned_task::OwnedTask;
 use super::replica_driver::ClusterMembers;
 use super::replica_requests;
-use crate::adapters::transport::{FrameReceiver, FrameSender};
+use crate::adapters::transport::{Arrival, FrameReceiver, FrameSender, RECEIPTS_FORMAT};
 use crate::core::kv::{Command, FIRST_FORMAT, KeyRef, QualifiedKey, Record, StateMachine};
 use crate::core::raft::{Failure, FailureReason, Request, Success};
 use crate::core::types::error::{Error, ErrorKind};
@@ -46,8 +46,8 @@ use crate::core::types::limits::{
     crossed, limit,
 };
 use crate::network::protocol::{
-    ClientFrame, ClientRequest, ClientResponse, GOODBYE_ID, Read, ReadPosition, rejection_for,
-    time_left,
+    ClientFrame, ClientRequest, ClientResponse, GOODBYE_ID, RECEIVING_ID, Read, ReadPosition,
+    rejection_for, time_left,
 };
 use quick::{QuickRequests, is_quick};
 use responses::{CloseConnection, ResponseQueue, reserve_bytes, send_responses};
@@ -61,6 +61,7 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The output of `closing` is dropped as soon as the connection no longer needs the node.
 ///
 /// With `members`, the client may reach other clusters too, so it learns if this one was restored.
+/// It may also lack the configuration, so it learns the timing that its locks need.
 pub(super) async fn serve(
     node: NodeHandle,
     members: Option<tokio::sync::watch::Receiver<ClusterMembers>>,
@@ -167,7 +168,7 @@ impl<'a, 'node> ClientConnection<'a, 'node> {
                     continue;
                 }
                 keeps_node = &mut closing => return self.say_goodbye(receiver, keeps_node).await,
-                received = receiver.receive() => received,
+                received = receiver.next_arrival() => received,
                 // Even an idle client sends keepalives, so a silent client is gone.
                 () = &mut silence => {
                     crossed!(SILENCE_TIMEOUT, true);
@@ -175,9 +176,15 @@ impl<'a, 'node> ClientConnection<'a, 'node> {
                 }
             };
 
-            // Stop if the connection has failed, or if the client has closed it.
-            let Ok(Some(frame)) = received else { return };
-            if let Err(CloseConnection) = self.handle_frame(frame).await {
+            let handled = match received {
+                Arrival::Frame(frame) => self.handle_frame(frame).await,
+                Arrival::Slow if receiver.format >= RECEIPTS_FORMAT => {
+                    self.responses.send(RECEIVING_ID, ClientResponse::Chunk(Bytes::new())).await
+                }
+                Arrival::Slow => Ok(()),
+                Arrival::Closed => Err(CloseConnection),
+            };
+            if handled.is_err() {
                 return;
             }
 

@@ -16,7 +16,7 @@ use crate::core::types::limits::{CLIENT_ANSWER_BYTES_MAX, crossed, limit, reache
 use crate::network::node::handle::NodeHandle;
 use crate::network::node::metrics::{ConnectionKind, Metrics};
 use crate::network::node::replica_driver::ClusterMembers;
-use crate::network::protocol::{ClientResponse, LAG_ID, NodeFrame, RESTORED_ID};
+use crate::network::protocol::{ClientResponse, LAG_ID, NodeFrame, RESTORED_ID, TIMING_ID};
 
 /// Maximum number of responses that the node sends to a client in one batch.
 const RESPONSES_PER_BATCH_MAX: usize = 256;
@@ -99,6 +99,7 @@ pub(super) async fn send_responses(
                         revision: node.published.borrow().machine.revision(),
                     };
                     let Ok(()) = announce_if_restored(&mut sender, generation) else { return };
+                    let Ok(()) = announce(&mut sender, TIMING_ID, node.timing_ms) else { return };
                 }
                 // Deadlines are in log time, so the client needs the lag before it reads them. The
                 // connection of a backup tolerates no such extra response.
@@ -122,9 +123,12 @@ fn announce_if_restored(sender: &mut FrameSender, own: Generation) -> Result<(),
     if !own.is_restored() {
         return Ok(());
     }
-    let bytes = [own.cluster.0, own.revision].map(u64::to_be_bytes).concat();
-    let frame =
-        NodeFrame::Response { id: RESTORED_ID, response: ClientResponse::Chunk(bytes.into()) };
+    announce(sender, RESTORED_ID, [own.cluster.0, own.revision])
+}
+
+fn announce(sender: &mut FrameSender, id: u64, numbers: [u64; 2]) -> Result<(), CloseConnection> {
+    let bytes = numbers.map(u64::to_be_bytes).concat();
+    let frame = NodeFrame::Response { id, response: ClientResponse::Chunk(bytes.into()) };
     sender.push(&frame.encode()).map_err(|_| CloseConnection)
 }
 

@@ -53,6 +53,8 @@ pub enum JoinResponse {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinRejection {
     ClusterFull,
+    /// The cluster is full, and some of its members do not respond. Contains their names.
+    PlacesBlocked(String),
     /// Another member already has the joining node's name. Contains that member's address.
     NameTaken(String),
 }
@@ -62,6 +64,11 @@ impl fmt::Display for JoinRejection {
         match self {
             Self::ClusterFull => f.write_str(
                 "the cluster is full; remove a member, or raise `cluster.raft.max_standbys`",
+            ),
+            Self::PlacesBlocked(names) => write!(
+                f,
+                "the cluster is full, and stopped members keep their places: {names}; give up each \
+                 one that will not return with plimsoll member remove NAME"
             ),
             Self::NameTaken(address) => write!(
                 f,

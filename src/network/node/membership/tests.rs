@@ -79,8 +79,13 @@ fn leader_reports_what_blocks_a_membership_change() {
 
     // An unreachable voter is demoted after the failure timeout, if a majority still responds.
     let unreachable_voter = "n3 is unreachable and loses its vote in 10 s";
-    assert_eq!(healthy().unreachable_for(3, 590_500).status_message(), unreachable_voter);
-    let minority = healthy().unreachable_for(2, FAILURE_TIMEOUT_MS).unreachable_for(3, 4_000);
+    let four_voters = || Cluster::new(&["a"; 4], &[]);
+    assert_eq!(four_voters().unreachable_for(3, 590_500).status_message(), unreachable_voter);
+    assert_eq!(
+        healthy().lagging(4).unreachable_for(3, FAILURE_TIMEOUT_MS).status_message(),
+        "n3 is unreachable and keeps its vote until a standby can take it"
+    );
+    let minority = four_voters().unreachable_for(2, FAILURE_TIMEOUT_MS).unreachable_for(3, 4_000);
     assert_eq!(
         minority.status_message(),
         "n2 is unreachable and keeps its vote, because too few other voters respond"
@@ -103,8 +108,11 @@ fn leader_reports_what_blocks_a_membership_change() {
     let full = || healthy().with_limits(3, 1).with_request(member(9), "");
     let no_room = "nodes waiting to join: 1; standby limit reached";
     assert_eq!(full().status_message(), no_room);
-    let both_messages = format!("{unreachable_voter}; {no_room}");
-    assert_eq!(full().unreachable_for(3, 590_500).status_message(), both_messages);
+    let blocked = full().unreachable_for(4, 4_000).status_message();
+    assert!(blocked.contains("places: n4;") && blocked.contains("member remove"), "{blocked}");
+    let both = four_voters().with_limits(4, 0).with_request(member(9), "");
+    let both = both.unreachable_for(3, 590_500).status_message();
+    assert!(both.starts_with(&format!("{unreachable_voter}; nodes waiting to join: 1")), "{both}");
     assert_eq!(
         healthy().with_request(namesake(9, 3), "").status_message(),
         "`cluster.name`: the nodes at host:9 and host:3 are both named n3; rename one of them"
@@ -284,9 +292,6 @@ fn check_change(
 fn check_last_state(first: &Cluster, last: &Cluster) -> Result<(), TestCaseError> {
     let max_voters = last.config.max_voters;
     prop_assert!(last.voters.len() <= max_voters.max(first.voters.len()));
-    for id in &last.voters {
-        prop_assert!(!last.is_unreachable(*id), "an unreachable member votes: {last:?}");
-    }
 
     // A member is removed only if it was unreachable and another node has taken over its name.
     for (id, member) in &first.members {
@@ -300,6 +305,12 @@ fn check_last_state(first: &Cluster, last: &Cluster) -> Result<(), TestCaseError
     let mut ready_standbys = last.learners.clone();
     ready_standbys.retain(|id| last.nodes[id].metadata.is_eligible && !last.is_unreachable(*id));
     prop_assert!(last.voters.len() >= max_voters || ready_standbys.is_empty(), "{last:?}");
+    if last.voters.iter().any(|id| last.is_unreachable(*id)) {
+        prop_assert!(
+            last.voters.len() <= 3 && ready_standbys.is_empty(),
+            "it still votes: {last:?}"
+        );
+    }
 
     // If a standby could add a failure domain, there is no voter that could be demoted for it.
     let voter_domains = last.voter_domains();

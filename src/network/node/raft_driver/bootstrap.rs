@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval};
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use super::Driver;
 use crate::core::raft::{Bootstrap, BootstrapStatus, BootstrapWrite, Failure, FailureReason};
@@ -22,6 +22,16 @@ use crate::network::node::frames::Frame;
 
 /// Time between two messages in which this node introduces itself to the others, in milliseconds.
 const HELLO_INTERVAL_MS: u64 = 100;
+/// Time after which different agreements need an operator, in milliseconds.
+const SPLIT_MS_MAX: u64 = 10_000;
+
+/// What a node has logged about its bootstrap.
+#[derive(Default)]
+struct Logged {
+    status: Option<BootstrapStatus>,
+    split_since_ms: Option<u64>,
+    has_warned: bool,
+}
 
 /// Everything that a node needs to start as a member of its cluster.
 pub(super) struct MemberStart<D> {
@@ -54,7 +64,7 @@ impl Driver {
     ) -> Result<Option<MemberStart<D>>, String> {
         let mut bootstrap = self.new_bootstrap();
         let mut pending_requests = Vec::new();
-        let mut logged_status = None;
+        let mut logged = Logged::default();
         let mut ticks = interval(Duration::from_millis(HELLO_INTERVAL_MS));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         'inputs: loop {
@@ -82,9 +92,8 @@ impl Driver {
                 let status = bootstrap.status(self.now());
                 let write = bootstrap.poll_write(self.now());
                 let is_agreement = matches!(write, Some(BootstrapWrite::Agreement(_)));
-                if !is_agreement && logged_status.as_ref() != Some(&status) {
-                    self.log_bootstrap_status(&status);
-                    logged_status = Some(status);
+                if !is_agreement {
+                    self.log_changes(&bootstrap, status, &mut logged);
                 }
 
                 let Some(write) = write else { continue 'inputs };
@@ -149,6 +158,28 @@ impl Driver {
         }
     }
 
+    fn log_changes(&self, bootstrap: &Bootstrap, status: BootstrapStatus, logged: &mut Logged) {
+        let (now, node, expected) = (self.now(), &self.options.name, self.options.bootstrap_expect);
+        let seen = bootstrap.count_founders(now);
+        if self.options.may_found
+            && seen > expected
+            && !std::mem::replace(&mut logged.has_warned, true)
+        {
+            let why = "twice as many nodes as `bootstrap_expect` can form two clusters; set it to more \
+                       than half of the nodes, or to 0 on the others";
+            warn!(target: NODE, node, seen, expected, why, "sees more founders than expected");
+        }
+
+        // Different agreements usually resolve themselves.
+        let is_split = status == BootstrapStatus::Split;
+        logged.split_since_ms = is_split.then(|| logged.split_since_ms.unwrap_or(now.monotonic_ms));
+        let is_settled =
+            logged.split_since_ms.is_none_or(|ms| now.monotonic_ms - ms > SPLIT_MS_MAX);
+        if is_settled && logged.status.as_ref() != Some(&status) {
+            self.log_bootstrap_status(logged.status.insert(status));
+        }
+    }
+
     fn log_bootstrap_status(&self, status: &BootstrapStatus) {
         // A new node either creates a cluster together with other new nodes, or joins an existing
         // cluster. We log how far this node has got.
@@ -164,8 +195,6 @@ impl Driver {
             BootstrapStatus::Pledged { agreed } => {
                 info!(target: NODE, node, agreed, "bootstraps a cluster with other nodes");
             }
-            // Nodes have agreed to different clusters. A node never takes back its agreement, so
-            // only an operator can resolve this.
             BootstrapStatus::Split => error!(
                 target: NODE,
                 node,
@@ -184,6 +213,10 @@ impl Driver {
         // Nodes find each other by regularly sending hellos with their name and address. On each
         // tick, the bootstrap protocol queues a hello for every peer it knows, and we send them.
         let now = self.now();
+        let seeds = self.options.network.iter().flat_map(|network| &network.join);
+        let addresses = seeds.flat_map(|seed| self.links.names.nodes_at(seed));
+        bootstrap.address_count =
+            BTreeSet::from_iter(addresses.chain([self.options.address()])).len();
         bootstrap.handle_tick(now);
         let mut greeted_addresses = BTreeSet::new();
         while let Some((peer, hello)) = bootstrap.poll_transmit() {
@@ -194,7 +227,7 @@ impl Driver {
         // To discover further peers, also greet the seed addresses that we haven't just greeted.
         let hello = bootstrap.hello(now);
         for address in self.seed_addresses().difference(&greeted_addresses) {
-            self.links.send_frame(address, Frame::Hello(hello.clone()));
+            self.links.send_to_all_at(address, Frame::Hello(hello.clone()));
         }
     }
 

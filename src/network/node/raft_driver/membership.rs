@@ -17,6 +17,7 @@ impl RunningMember {
             let gossip = self.driver.gossip.borrow();
             self.membership.tick(&self.node, gossip.as_ref(), now)
         };
+        self.check_vote(false);
         if let Some(why) = actions.name_warning {
             let node = &self.driver.options.name;
             warn!(target: NODE, node, why, "two nodes have the same name");
@@ -25,7 +26,17 @@ impl RunningMember {
             self.propose_membership_change(change, now);
         }
         if let Some((address, request)) = actions.join_request {
-            self.driver.links.send_frame(&address, Frame::JoinRequest(request));
+            self.driver.links.send_to_all_at(&address, Frame::JoinRequest(request));
+        }
+    }
+
+    /// Publishes whether this node still waits for a vote. `is_current` follows a linearizable read.
+    pub(super) fn check_vote(&mut self, is_current: bool) {
+        if !self.first_vote.is_settled {
+            let (options, now) = (&self.driver.options, self.driver.now());
+            let is_due = self.first_vote.is_due(&self.node, options, is_current, now);
+            let health = &self.driver.monitor.health;
+            health.send_if_modified(|it| std::mem::replace(&mut it.awaits_vote, is_due) != is_due);
         }
     }
 
@@ -90,9 +101,12 @@ impl RunningMember {
     pub(super) fn handle_join_rejection(&mut self, reason: JoinRejection, now: Now) {
         let why = reason.to_string();
         let is_repeated = self.membership.was_recently_rejected(&reason, now);
+        let needs_operator = matches!(reason, JoinRejection::PlacesBlocked(_));
         self.membership.record_rejection(reason, now);
-        if !is_repeated {
-            let node = &self.driver.options.name;
+        let node = &self.driver.options.name;
+        if !is_repeated && needs_operator {
+            warn!(target: NODE, node, why, "join request rejected; retrying");
+        } else if !is_repeated {
             info!(target: NODE, node, why, "join request rejected; retrying");
         }
     }

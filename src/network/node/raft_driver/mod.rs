@@ -34,18 +34,18 @@ use tracing::{debug, error, info};
 
 use super::RandomNumbers;
 use super::driver_inbox::{Input, PendingRequest, ResponseSender};
-use super::events::{DISK, NET, NODE, RaftEvents, SNAPSHOT};
+use super::events::{DISK, NODE, RaftEvents, SNAPSHOT};
 use super::format::FormatPhase;
 use super::frames::Frame;
 use super::handle::{DirectReads, PublishedState};
 use super::health::{DiskTimer, HealthMonitor};
 use super::links::Links;
-use super::membership::MembershipController;
+use super::membership::{FirstVote, MembershipController};
 use super::metadata::GossipView;
 use super::metrics::Metrics;
 use super::options::NodeOptions;
+use super::receipts::Traffic;
 use super::replica_driver::ClusterMembers;
-use super::unanswered::DeadConnectionDetector;
 use crate::adapters::system;
 use crate::core::kv::NEWEST_FORMAT;
 use crate::core::raft::disk::DiskWork;
@@ -96,8 +96,8 @@ struct RunningMember {
     node: raft::Node,
     disk: DiskTask,
     membership: MembershipController,
+    first_vote: FirstVote,
     reporter: RaftEvents,
-    dead_connection_detector: DeadConnectionDetector,
     /// Response channel of each request that the Raft node is working on.
     response_senders: BTreeMap<RequestId, ResponseSender>,
     last_request_id: u64,
@@ -236,18 +236,13 @@ impl RunningMember {
             node.handle_known_format(*id, *format);
         }
 
-        // We consider a connection dead if a member leaves our messages unanswered for too long. We
-        // measure that time in Raft ticks, so convert the timeout.
-        let connection_timeout_ms = options.connection_timeout().as_millis() as u64;
-        let connection_timeout_ticks = connection_timeout_ms.div_ceil(options.raft.tick_ms);
-
         // Disk writes are slow, so a separate task takes over the storage.
         let disk = DiskTask::spawn(storage, &driver);
         Ok(Self {
             disk,
             membership: MembershipController::new(options, driver.own_member(), join_address),
+            first_vote: FirstVote::default(),
             reporter: RaftEvents::new(&node, options.name.clone()),
-            dead_connection_detector: DeadConnectionDetector::new(connection_timeout_ticks),
             response_senders: BTreeMap::new(),
             last_request_id: 0,
             probe: None,
@@ -352,9 +347,11 @@ impl RunningMember {
 
     fn tick(&mut self) {
         let now = self.driver.now();
+        for peer in self.driver.links.slow_links.peers(Traffic::Raft) {
+            self.node.handle_slow_link(peer, now);
+        }
         self.node.handle_tick(now);
         self.commit_notices.forwarders.clear();
-        self.reconnect_to_silent_members(now);
         self.reporter.log_member_and_clock_changes(&self.node, now);
         self.reporter.check_log_time(&self.node, now, self.driver.options.raft.clock_bound_ms);
         self.publish_members();
@@ -374,29 +371,12 @@ impl RunningMember {
         if has_disk_stalled || yields {
             self.start_handover(None);
         }
-        if self.probe.is_none() && self.driver.monitor.needs_probe() {
+        let awaits_vote = self.driver.monitor.health.borrow().awaits_vote;
+        if self.probe.is_none() && (self.driver.monitor.needs_probe() || awaits_vote) {
             let id = self.next_request_id();
             self.probe = Some(id);
             let deadline_ms = now.monotonic_ms + NODE_STALL_MS_MAX;
             self.node.handle_request(id, raft::Request::Read, deadline_ms, now);
-        }
-    }
-
-    /// Forces a reconnect to each member that has stopped responding.
-    fn reconnect_to_silent_members(&mut self, now: Now) {
-        // A connection can die without an error, for example if a firewall drops its packets. So if
-        // a member stops responding, we reconnect: we close the connection here, and the next
-        // message to the member opens a new one.
-        let silent_members = self.dead_connection_detector.tick_and_take_dead();
-        for id in silent_members {
-            let Some(address) = self.newest_address_of(id) else { continue };
-            let was_connected = self.driver.links.disconnect(&address);
-            if was_connected {
-                let node = &self.driver.options.name;
-                info!(target: NET, node, %id, "reconnects to a member that does not respond");
-                // Messages that were queued on the connection are lost, so inform Raft.
-                self.node.handle_unreachable(id, now);
-            }
         }
     }
 
@@ -492,10 +472,6 @@ impl RunningMember {
 
     fn handle_message(&mut self, envelope: Envelope, now: Now) {
         self.driver.options.observer().inspect(|observer| observer.received(&envelope));
-        if envelope.is_answer() {
-            // The answer proves that messages to this member arrive.
-            self.dead_connection_detector.record_answer(envelope.from);
-        }
         self.commit_notices.handle_received(&envelope);
         self.node.handle_message_before_requests(envelope, now);
     }

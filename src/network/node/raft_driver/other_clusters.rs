@@ -5,6 +5,7 @@
 //! answer a client.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
@@ -100,11 +101,18 @@ impl RunningMember {
         }
         let (secret, inbox) = (network.secret.clone(), driver.links.raft_inbox.clone());
         let (own, cluster) = (driver.own_member(), driver.identity.cluster);
-        let key = address.clone();
+        let (key, names) = (address.clone(), driver.links.names.clone());
         let task = OwnedTask::spawn(async move {
-            let answer = timeout(QUESTION_TIME, cluster_at(&address, &secret, &own, cluster)).await;
+            let mut answer = None;
+            for ip in names.resolve(&address).await.unwrap_or_default() {
+                let question = cluster_at(ip, &secret, &own, cluster);
+                answer = timeout(QUESTION_TIME, question).await.ok().flatten();
+                if answer.is_some() {
+                    break;
+                }
+            }
             if let Some(inbox) = inbox.upgrade() {
-                if let Ok(Some(other)) = answer {
+                if let Some(other) = answer {
                     _ = inbox.send(Input::OtherCluster(address.clone(), Some(other))).await;
                 }
                 _ = inbox.send(Input::Asked(address)).await;
@@ -117,7 +125,7 @@ impl RunningMember {
 
 /// Returns the cluster of the node at an address, if it responds and belongs to another one.
 async fn cluster_at(
-    address: &str,
+    address: SocketAddr,
     secret: &Secret,
     own: &Member,
     own_cluster: Option<ClusterId>,
@@ -125,7 +133,8 @@ async fn cluster_at(
     let name = own.name.clone();
     let greeting =
         Greeting { role: Role::Client, cluster: None, id: None, name, address: String::new() };
-    let mut connection = connect(address, secret, &greeting, QUESTION_TIME).await.ok()?;
+    let mut connection =
+        connect(&address.to_string(), secret, &greeting, QUESTION_TIME).await.ok()?;
     // A copy of this node's folder has the same ids, and is its own majority too.
     let peer = &connection.peer;
     let is_copy = peer.id == Some(own.id) && (peer.name != own.name || peer.address != own.address);

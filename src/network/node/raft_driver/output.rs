@@ -86,11 +86,6 @@ impl RunningMember {
             self.report_completed_snapshot_transfer(receiver);
         }
 
-        // Track the messages that need an answer, so that we notice if the connection is dead.
-        if envelope.expects_answer() {
-            self.dead_connection_detector.record_sent_message(receiver);
-        }
-
         // If we know no address for the receiver, we drop the message. Raft tolerates such losses.
         if let Some(address) = self.newest_address_of(receiver) {
             self.driver.links.send_frame(&address, Frame::Message(envelope));
@@ -218,6 +213,7 @@ impl RunningMember {
             self.probe.take_if(|probe| *probe == response.request);
             if matches!(response.result, Ok(Success::Read { .. })) {
                 self.driver.monitor.record_progress(&self.driver.options);
+                self.check_vote(true);
             }
             if let Some(mut response_sender) = self.response_senders.remove(&response.request) {
                 response_sender.send(response.result);

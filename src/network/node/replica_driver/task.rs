@@ -28,11 +28,13 @@ use super::events::EventLogger;
 use super::handle::Request;
 use super::writes::{PendingWrites, Refusal};
 use super::{Context, TaskChannels};
+use crate::core::crdt::MemberId;
 use crate::core::gossip::folder::{DiskEvent, Progress};
 use crate::core::gossip::{Node, Peer};
 use crate::core::types::clock::Now;
 use crate::core::types::limits::{CRDT_INBOX_MAX, crossed, limit};
 use crate::network::node::driver_inbox;
+use crate::network::node::receipts::Traffic;
 
 /// Maximum number of client requests that the CRDT replicas handle in one batch.
 const REQUESTS_PER_BATCH_MAX: usize = 1_024;
@@ -62,6 +64,8 @@ pub(super) struct ReplicaDriver {
     next_status_report_ms: u64,
     /// Monotonic time at which a client last wrote to this node's CRDT replicas.
     last_write_ms: Option<u64>,
+    /// Monotonic time at which the replicas start at the latest, while they wait for a replacement.
+    first_list_due_ms: Option<u64>,
     stage: Stage,
     /// True once the node has been told that it will stop.
     is_leaving: bool,
@@ -87,6 +91,7 @@ impl ReplicaDriver {
             awake_ms: context.monotonic_ms()..context.monotonic_ms(),
             next_status_report_ms: 0,
             last_write_ms: None,
+            first_list_due_ms: None,
             stage: Stage::Serving,
             is_leaving: false,
             refuses_writes: false,
@@ -244,7 +249,13 @@ impl ReplicaDriver {
         if self.gossip_node.due_ms() > now.monotonic_ms {
             return;
         }
+        for peer in self.context.links.slow_links.peers(Traffic::IncomingGossip) {
+            self.gossip_node.handle_slow_link(MemberId(peer.0), now);
+        }
         self.gossip_node.tick(now);
+        if self.first_list_due_ms.is_some_and(|due_ms| due_ms <= now.monotonic_ms) {
+            self.update_members();
+        }
 
         // We also log recent events and report which peers are up. That is slow with thousands of
         // peers, and we may tick 100 times per second, so we limit how often we do it.

@@ -195,6 +195,19 @@ impl Store for ReplicatedStore {
         }
     }
 
+    async fn cluster_timing(&self) -> Result<Option<[std::time::Duration; 2]>> {
+        if self.node.options().raft.role != crate::stores::config::RaftRole::Client {
+            return Ok(None);
+        }
+        let read = |source| async move {
+            match source {
+                Source::Node(route) => self.store_on(&route).await.cluster_timing().await,
+                Source::Files(_) | Source::Empty => Ok(None),
+            }
+        };
+        self.reading(read).await
+    }
+
     async fn time_of_day(&self) -> Result<Option<UnixMillis>> {
         let read = |source| async move {
             match source {

@@ -39,6 +39,8 @@ pub(super) struct SupervisedNode {
     task: OnceLock<JoinHandle<()>>,
     wakes_task: Notify,
     socket_client: OnceLock<Arc<OpenNode>>,
+    /// The client of `raft.role: client`. Its lookup of names outlasts a caller that gives up.
+    cluster_client: OnceLock<Arc<OpenNode>>,
     pub saved_machine: FolderCache<SavedMachine>,
     pub saved_replica: FolderCache<Option<Replica>>,
 }
@@ -85,6 +87,7 @@ impl NodeOwner {
             task: OnceLock::new(),
             wakes_task: Notify::new(),
             socket_client: OnceLock::new(),
+            cluster_client: OnceLock::new(),
             saved_machine: FolderCache::new(folders.raft_dir),
             saved_replica: FolderCache::new(folders.crdt_dir),
         };
@@ -151,6 +154,8 @@ impl SupervisedNode {
         let _waiting = Waiting(self, role);
         if self.options().raft.role == RaftRole::Client {
             let client = Arc::new(OpenNode::client_of_cluster(self.options())?);
+            let client = Arc::clone(self.cluster_client.get_or_init(|| client));
+            client.resolve_names().await;
             self.change(|state| _ = state.route.get_or_insert(client));
         } else {
             self.wake_task();

@@ -61,7 +61,7 @@ impl LockOptions {
         self
     }
 
-    /// Sets the `raft.clock_bound` of the cluster, for a client whose configuration lacks it.
+    /// Sets the `raft.clock_bound` that the lock assumes, in place of that of the cluster.
     ///
     /// In an SQL store, it is the largest step forward of the database's clock, by default 0.
     pub const fn clock_bound(mut self, clock_bound: Duration) -> Self {
@@ -101,7 +101,7 @@ impl StoreHandle {
         #[cfg(feature = "explore")]
         if let Some(store) = &self.lock_context.explored {
             let checked =
-                self.for_lock(key).and_then(|(_, key)| Ok((key, self.lock_times(&options)?)));
+                self.for_lock(key).and_then(|(_, key)| Ok((key, self.lock_times(&options, None)?)));
             let (key, (ttl_ms, entry_ttl)) =
                 checked.map_err(|error| error.or_outcome(Outcome::None))?;
             let (lock, token) = store.lock(&key, ttl_ms, entry_ttl.as_ms(), options.wait).await?;
@@ -111,15 +111,19 @@ impl StoreHandle {
     }
 
     /// Returns the time for which a renewal counts, in milliseconds, and the longer life of the entry.
-    fn lock_times(&self, options: &LockOptions) -> Result<(u64, Ttl)> {
-        let context = &self.lock_context;
+    fn lock_times(
+        &self,
+        options: &LockOptions,
+        announced: Option<[Duration; 2]>,
+    ) -> Result<(u64, Ttl)> {
         let mut early = options.time_to_stop;
         if self.backend() == Backend::Sql {
             // One clock decides, until a server with another clock takes over.
             early = early.saturating_add(options.clock_bound.unwrap_or_default());
         } else if self.backend() != Backend::Memory {
-            let clock_bound = options.clock_bound.unwrap_or(context.clock_bound);
-            early = early.saturating_add(clock_bound).saturating_add(context.election_timeout);
+            let [clock_bound, election_timeout] = self.lock_context.timing(announced);
+            let clock_bound = options.clock_bound.unwrap_or(clock_bound);
+            early = early.saturating_add(clock_bound).saturating_add(election_timeout);
             early = early.saturating_add(Duration::from_millis(RAFT_LAG_TOLERANCE_MS));
         }
         let ttl_ms = milliseconds(options.ttl);
@@ -139,7 +143,7 @@ impl StoreHandle {
         let start = || {
             let (store, key) = self.for_lock(key)?;
             let context = &self.lock_context;
-            let (ttl_ms, entry_ttl) = self.lock_times(options)?;
+            let (ttl_ms, entry_ttl) = self.lock_times(options, None)?;
 
             // A browser has no tokio runtime. This constant lets the compiler omit the task there.
             let is_browser = cfg!(all(target_family = "wasm", target_os = "unknown"));
@@ -154,7 +158,12 @@ impl StoreHandle {
             })?;
             let name = format!("lock-{:032x}", u128::from_be_bytes(id));
             let shared = Arc::new(Shared { key, name, start: Stopwatch::start(), state });
-            task::spawn(Arc::clone(&shared), store, entry_ttl, context.is_closing.subscribe())?;
+            task::spawn(
+                Arc::clone(&shared),
+                store,
+                options.clone(),
+                context.is_closing.subscribe(),
+            )?;
             Ok(Attempt(shared))
         };
         start().map_err(|error: Error| error.or_outcome(Outcome::None))

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::Shared;
+use super::{LockOptions, Shared};
 #[cfg(feature = "sql")]
 use crate::adapters::sql::lanes::Lane;
 use crate::core::lock::{Answer, End, Phase, Request};
 use crate::core::types::clock::Clock as _;
-use crate::core::types::entry::{Condition, Entry, PutOptions, Ttl};
+use crate::core::types::entry::{Condition, Entry, PutOptions};
 use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
 use crate::core::types::value::Value;
 use crate::stores::store::lock_lines::{Member as _, Ticket, has_lost_folder};
@@ -19,14 +19,14 @@ struct Task {
     shared: Arc<Shared>,
     store: StoreHandle,
     ticket: Ticket,
-    entry_ttl: Ttl,
+    options: LockOptions,
 }
 
 /// Starts the task. It ends when the lock is cleaned up, or when the engine closes.
 pub(super) fn spawn(
     shared: Arc<Shared>,
     store: StoreHandle,
-    entry_ttl: Ttl,
+    options: LockOptions,
     mut is_closing: watch::Receiver<bool>,
 ) -> Result<()> {
     if *is_closing.borrow() {
@@ -34,7 +34,7 @@ pub(super) fn spawn(
     }
     let lines = store.lock_context.lines(store.id());
     let ticket = lines.join(Arc::clone(store.unchecked()), &shared.key, shared.clone());
-    let task = Task { shared, store, ticket, entry_ttl };
+    let task = Task { shared, store, ticket, options };
     tokio::spawn(async move {
         tokio::select! {
             biased;
@@ -152,7 +152,9 @@ impl Task {
         let written = |entry: Entry| (Answer::Written(entry.version), Some(entry));
         Ok(match request {
             Request::Put(condition) => {
-                let options = PutOptions { ttl: Some(self.entry_ttl), condition };
+                let announced = self.store.unchecked().cluster_timing().await?;
+                let (_, entry_ttl) = self.store.lock_times(&self.options, announced)?;
+                let options = PutOptions { ttl: Some(entry_ttl), condition };
                 written(self.store.put(key, value.clone(), options).await?)
             }
             Request::Delete(version) => {

@@ -34,7 +34,11 @@ pub async fn backup(args: BackupArgs) -> Result<Exit> {
             }
             Source::Engine(Plimsoll::open(config).await?)
         }
-        None => Source::Cluster(client_of(&args.nodes.cluster, args.nodes.cluster.addresses())?),
+        None => {
+            let client = client_of(&args.nodes.cluster, args.nodes.cluster.addresses())?;
+            client.resolve_names().await;
+            Source::Cluster(client)
+        }
     };
     let exit = tokio::select! {
         biased;

@@ -14,9 +14,11 @@ use crate::tools::cli::output::{say, table};
 /// Runs `plimsoll member`.
 pub async fn member(args: MemberArgs) -> Result<Exit> {
     let client = client_of(&args.cluster, args.cluster.addresses())?;
+    client.prefer_serving_node().await;
     let status = client.status(TIMEOUT).await?;
-    let Phase::Member(status) = status.phase else {
-        return Err(Error::unavailable("the node belongs to no cluster yet"));
+    let status = match status.phase {
+        Phase::Member(status) if !status.members.is_empty() => status,
+        _ => return Err(Error::unavailable("the node belongs to no cluster yet")),
     };
     if let Some(message) = no_change_message(&status, &args.command)? {
         say!("{message}");

@@ -21,7 +21,7 @@ use super::secret_file;
 use crate::adapters::transport::Secret;
 use crate::core::types::error::{Error, Result};
 use crate::network::client::{Client, ClientOptions};
-use crate::stores::config::{ClusterOptions, Config};
+use crate::stores::config::{CLIENT_PORT, ClusterOptions, Config, HostAddress};
 
 fn cluster_of(config: &Config) -> Result<&ClusterOptions> {
     config.cluster().ok_or_else(|| {
@@ -57,7 +57,13 @@ fn client_of(args: &ClusterArgs, addresses: Vec<String>) -> Result<Client> {
     }
     let secret =
         Secret::from_file(secret_file(args)?).map_err(|error| Error::invalid(error.to_string()))?;
-    Ok(Client::new(ClientOptions { addresses, secret, name: "plimsoll".to_owned() }))
+    // These commands also accept the address on which a node listens, such as `0.0.0.0:7947`.
+    let with_port = |text: String| match text.parse::<std::net::SocketAddr>() {
+        Ok(_) => Ok(text),
+        Err(_) => HostAddress::parse(&text, CLIENT_PORT).map(|address| address.to_string()),
+    };
+    let addresses = addresses.into_iter().map(with_port).collect::<Result<_>>()?;
+    Ok(Client::patient(ClientOptions { addresses, secret, name: "plimsoll".to_owned() }))
 }
 
 /// Maximum time to wait for the response of a node.

@@ -116,6 +116,7 @@ async fn connect_to_healthy_member(
     };
     let secret = Secret::from_file(file).map_err(|error| Error::invalid(error.to_string()))?;
     let client = Client::new(ClientOptions { addresses, secret, name: "plimsoll".to_owned() });
+    client.resolve_names().await;
     let all_ahead = Error::invalid(format!(
         "the other members are ahead of this clock too; if it is right, {recover}"
     ));

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::try_join_all;
+
 use super::restore::{raft_folder, replica_folder};
 use super::{TIMEOUT, client_of, config_of};
 use crate::adapters::storage_fs::is_unused;
@@ -173,19 +175,19 @@ async fn request_all(args: &ClusterArgs) -> Result<Vec<NodeResponse>> {
         client_of(args, Vec::new())?;
     }
     // All requests run at the same time, so unreachable nodes delay the result by only one timeout.
-    let mut requests = Vec::with_capacity(addresses.len());
-    for address in addresses {
-        let client = client_of(args, vec![address.clone()])?;
-        requests.push(tokio::spawn(async move {
+    let requests = addresses.into_iter().map(|address| async move {
+        let client = client_of(args, vec![address])?;
+        let nodes = client.resolve_names().await;
+        let has_one_node = nodes.len() == 1;
+        try_join_all(nodes.into_iter().map(async |address| {
+            let client =
+                if has_one_node { client.clone() } else { client_of(args, vec![address.clone()])? };
             let status = client.status(TIMEOUT).await;
-            NodeResponse { address, status, received_at: SystemClock::new().now() }
-        }));
-    }
-    let mut responses = Vec::with_capacity(requests.len());
-    for request in requests {
-        responses.push(request.await.map_err(|error| Error::internal(error.to_string()))?);
-    }
-    Ok(responses)
+            Ok::<_, Error>(NodeResponse { address, status, received_at: SystemClock::new().now() })
+        }))
+        .await
+    });
+    Ok(try_join_all(requests).await?.into_iter().flatten().collect())
 }
 
 fn member_of(status: &Result<NodeStatus>) -> Option<&MemberStatus> {

@@ -7,9 +7,10 @@ use clap::builder::{EnumValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
-use super::values::{Trimmed, parse_addresses, parse_path, split_list};
+use super::values::{Trimmed, parse_addresses, parse_path};
 use super::{ClusterArgs, LocationArgs};
 use crate::core::types::limits::{RAFT_FOUNDERS_MAX, RESTORED_TOKEN_MAX};
+use crate::stores::config::split_list;
 
 /// Arguments of `plimsoll init`.
 #[derive(Debug, Args)]

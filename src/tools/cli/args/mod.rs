@@ -22,6 +22,7 @@ use crate::core::policy::Actor;
 use crate::core::types::error::Error;
 use crate::core::types::quote::{shell_argument, shell_path, shell_word, visible};
 use crate::core::types::value::Value;
+use crate::stores::config::split_list;
 use crate::stores::config::{Config, LoadOptions};
 pub use cluster::{
     BackupArgs, BenchArgs, BenchOperation, CheckDataArgs, InitArgs, LogArgs, LogFormat, MemberArgs,
@@ -42,7 +43,7 @@ pub use stores::{
     LockArgs, PositionArgs, PutArgs, SetArgs, ValueArgs, WatchArgs,
 };
 pub use values::Target;
-use values::{parse_addresses, parse_path, split_list};
+use values::{parse_addresses, parse_path};
 
 /// The parsed command line of `plimsoll`.
 #[derive(Debug, Parser)]

@@ -279,7 +279,7 @@ pub struct LockArgs {
     /// The exit code if someone else holds the lock at the end of --wait
     #[arg(long, value_name = "CODE", default_value_t = 1, value_parser = parse_number::<u8>)]
     pub conflict_exit_code: u8,
-    /// The raft.clock_bound of the cluster. Without it, that of the configuration, or 10 seconds
+    /// The raft.clock_bound to assume. Without it, that of the cluster
     #[arg(long, value_name = "SECONDS", allow_hyphen_values = true, value_parser = parse_length)]
     pub clock_bound: Option<Duration>,
     /// The program and its arguments. It gets the fencing token in PLIMSOLL_FENCING_TOKEN

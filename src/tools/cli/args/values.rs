@@ -9,7 +9,7 @@ use clap::builder::{OsStringValueParser, PossibleValue, TypedValueParser};
 use clap::{Arg, Command};
 
 use crate::core::types::quote::visible;
-use crate::stores::config::{parse_duration, trim_quotes};
+use crate::stores::config::{parse_duration, split_list, trim_quotes};
 
 /// The data that a command works on: either a store, or a namespace of the Lua `KV` API.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,12 +60,6 @@ pub(super) fn parse_addresses(list: &str) -> Result<String, &'static str> {
         Some(_) => Ok(list.to_owned()),
         None => Err("the list is empty; is a variable unset?"),
     }
-}
-
-/// Returns the items of a list that is separated by commas or blanks. Empty items are left out.
-pub(super) fn split_list(list: &str) -> impl Iterator<Item = &str> {
-    let items = trim_quotes(list).split(|c: char| c == ',' || c.is_whitespace());
-    items.map(trim_quotes).filter(|item| !item.is_empty())
 }
 
 /// Returns a parser for paths, which may come from an environment variable.

@@ -1,6 +1,6 @@
 //! Status messages that explain to operators what delays a membership change.
 
-use super::{ClusterView, describe_name_conflict};
+use super::{ClusterView, TOLERANT_VOTERS_MIN, describe_name_conflict};
 use crate::core::raft::RaftId;
 use crate::core::types::limits::RAFT_MEMBERS_MAX;
 
@@ -27,6 +27,12 @@ impl ClusterView<'_> {
     fn unreachable_voter_message(&self) -> Option<String> {
         let (id, unreachable_ms) = self.longest_unreachable(self.voters)?;
         let name = self.name_of(id);
+
+        if self.voters.len() <= TOLERANT_VOTERS_MIN.min(self.config.max_voters) {
+            return Some(format!(
+                "{name} is unreachable and keeps its vote until a standby can take it"
+            ));
+        }
 
         // After the failure timeout, a voter is demoted. An overdue demotion must be blocked.
         let remaining_ms = self.config.failure_timeout_ms.saturating_sub(unreachable_ms);
@@ -92,6 +98,9 @@ impl ClusterView<'_> {
             return Some(format!(
                 "nodes waiting to join: {waiting}; limit of {RAFT_MEMBERS_MAX} members reached"
             ));
+        }
+        if let Some(blocked) = self.blocked_places() {
+            return Some(format!("nodes waiting to join: {waiting}; {blocked}"));
         }
         Some(format!("nodes waiting to join: {waiting}; standby limit reached"))
     }

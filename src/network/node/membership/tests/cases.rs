@@ -233,10 +233,20 @@ fn unreachable_voter_cases() -> Vec<Case> {
     vec![
         case(
             "voter stays until its failure timeout",
-            three_voters(&["a"]).unreachable_for(3, FAILURE_TIMEOUT_MS - 1),
+            Cluster::new(&["a"; 5], &["a"]).unreachable_for(3, FAILURE_TIMEOUT_MS - 1),
             vec![],
         ),
-        case("voter is demoted even without a standby", voter_failed(&[]), vec![Demote(id(3))]),
+        case("third voter stays without a standby", voter_failed(&[]), vec![]),
+        case(
+            "fourth voter is demoted even without a standby",
+            Cluster::new(&["a"; 4], &[]).unreachable_for(3, FAILURE_TIMEOUT_MS),
+            vec![Demote(id(3))],
+        ),
+        case(
+            "standby votes early if one more failure would cost the majority",
+            three_voters(&["a"]).with_limits(5, 4).unreachable_for(3, 4_000),
+            vec![Promote(id(4)), Demote(id(3))],
+        ),
         case(
             "standby is promoted in the same change",
             voter_failed(&["a"]),
@@ -250,7 +260,7 @@ fn unreachable_voter_cases() -> Vec<Case> {
         case(
             "unreachable standby is not promoted",
             voter_failed(&["a"]).unreachable_for(4, 4_000),
-            vec![Demote(id(3))],
+            vec![],
         ),
         case(
             "standby is not promoted if there are enough other voters",
@@ -271,7 +281,8 @@ fn unreachable_voter_cases() -> Vec<Case> {
         ),
         case(
             "voter that gossip reaches is not demoted",
-            three_voters(&["a"]).change_node(3, |node| node.reachability.is_responding = false),
+            Cluster::new(&["a"; 5], &["a"])
+                .change_node(3, |node| node.reachability.is_responding = false),
             vec![],
         ),
     ]
@@ -360,7 +371,11 @@ fn failure_domain_cases() -> Vec<Case> {
         ),
         case("standby has no failure domain", Cluster::new(&["a", "a", "b"], &[""]), vec![]),
         case("voters have no failure domain", Cluster::new(&["", "", ""], &["a"]), vec![]),
-        case("voter is unreachable", three_voters_in_a().unreachable_for(4, 4_000), vec![]),
+        case(
+            "voter is unreachable",
+            Cluster::new(&["a", "a", "a", "b", "b"], &["c"]).unreachable_for(4, 4_000),
+            vec![],
+        ),
         case(
             "gossip does not reach a voter",
             three_voters_in_a().change_node(4, |node| node.reachability.is_alive_in_gossip = false),

@@ -210,6 +210,7 @@ impl Cluster {
             metadata: &metadata,
             reachability,
             join_requests: join_requests.iter().collect(),
+            unconfirmed: BTreeSet::new(),
             config: &self.config,
             is_stable: self.is_stable,
         })

@@ -4,6 +4,9 @@ use std::sync::Arc;
 
 use super::{ReplicaDisk, ReplicaDriver};
 
+/// Time for which a new node lets the leader remove the member of its name, in milliseconds.
+const REPLACEMENT_MS_MAX: u64 = 5_000;
+
 impl ReplicaDriver {
     /// Handles a change of the cluster's members or their addresses, which Raft has reported.
     pub(super) fn update_members(&mut self) {
@@ -27,6 +30,16 @@ impl ReplicaDriver {
         // we save every list, even one that removes us.
         let is_member = view.list.members.contains(&self.context.own_id);
         let was_removed = !is_member && persister.has_ever_been_member();
+
+        // That removal would start the copy of the data again.
+        let namesakes = view.names.values().filter(|name| **name == self.context.options.name);
+        if is_member && namesakes.count() > 1 && !persister.has_ever_been_member() {
+            let now_ms = self.context.monotonic_ms();
+            if now_ms < *self.first_list_due_ms.get_or_insert(now_ms + REPLACEMENT_MS_MAX) {
+                return;
+            }
+        }
+        self.first_list_due_ms = None;
         if is_member || was_removed {
             persister.save_member_list(&view.list);
         }

@@ -84,11 +84,14 @@ impl ReplicaDriver {
 
     fn send_messages(&mut self) {
         let members = self.context.members.borrow();
-        while let Some(message) = self.gossip_node.poll_transmit() {
+        while let Some((message, is_bulk)) = self.gossip_node.poll_transmit_and_bulk() {
             // Gossip may not know the address of a member yet, but the Raft log contains it.
             let address = message.address.or_else(|| members.addresses.get(&message.to).cloned());
-            if let Some(address) = address {
-                self.context.links.send_frame(&address, Frame::Gossip(message.bytes));
+            let (links, frame) = (&mut self.context.links, Frame::Gossip(message.bytes));
+            match address {
+                Some(address) if message.to.0 == 0 => links.send_to_all_at(&address, frame),
+                Some(address) => links.send_in_lane(&address, frame, is_bulk),
+                None => {}
             }
         }
     }

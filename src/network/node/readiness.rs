@@ -1,18 +1,22 @@
-//! Readiness of a node: a majority confirms that the node can serve current data, and its CRDT
-//! replicas have copied what they can reach.
+//! Readiness of a node: a majority confirms that the node can serve current data, the node has the
+//! vote that is due to it, and its CRDT replicas have copied what they can reach.
 //!
 //! A confirmation needs messages to other nodes. If several probes arrive at the same time, they
-//! share one. Results are not kept, because a node can lose its connections at any time.
+//! share one. Results are not kept, because a node can lose its connections at any time. But on a
+//! slow network, no confirmation arrives within a probe. The node is then ready for as long as they
+//! keep arriving late.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::core::raft::Request;
-use crate::core::types::limits::HTTP_PROBE_MS_MAX;
-use crate::network::node::NodeHandle;
+use super::handle::NodeHandle;
+use crate::core::raft::{FailureReason, Request};
+use crate::core::types::limits::{HTTP_PROBE_MS_MAX, NODE_STALL_MS_MAX};
+use crate::network::protocol::MemberStatus;
 
 /// Timeout of the Raft read that confirms readiness. A majority normally responds in milliseconds.
 ///
@@ -22,10 +26,12 @@ const READ_TIMEOUT: Duration = Duration::from_millis(HTTP_PROBE_MS_MAX - 200);
 
 /// Checks whether a node is ready to serve requests. Concurrent callers share one check.
 #[derive(Clone, Debug)]
-pub(super) struct Readiness {
+pub struct Readiness {
     node: NodeHandle,
     /// The most recent readiness check, or None before the first one.
     last_check: Arc<Mutex<Option<Check>>>,
+    /// True if the last confirmation has arrived, but too late for its probe.
+    is_slow: Arc<AtomicBool>,
 }
 
 /// Receives the result of a readiness check. Holds None while the check is running.
@@ -35,8 +41,10 @@ type Check = watch::Receiver<Option<CheckResult>>;
 type CheckResult = Result<(), String>;
 
 impl Readiness {
+    /// Prepares the checks of a node.
+    #[must_use]
     pub fn new(node: NodeHandle) -> Self {
-        Self { node, last_check: Arc::default() }
+        Self { node, last_check: Arc::default(), is_slow: Arc::default() }
     }
 
     /// Checks whether the node is ready, within [`HTTP_PROBE_MS_MAX`]. Joins a running check if
@@ -62,9 +70,9 @@ impl Readiness {
         }
         let (sender, check) = watch::channel(None);
         *last_check = Some(check.clone());
-        let node = self.node.clone();
+        let (node, is_slow) = (self.node.clone(), Arc::clone(&self.is_slow));
         tokio::spawn(async move {
-            let result = read_from(&node).await;
+            let result = read_from(&node, is_slow).await;
             // Sending fails only if all callers have gone away.
             _ = sender.send(Some(result));
         });
@@ -73,7 +81,7 @@ impl Readiness {
 }
 
 /// Executes an empty read. It succeeds after a majority has confirmed the leader.
-async fn read_from(node: &NodeHandle) -> CheckResult {
+async fn read_from(node: &NodeHandle, is_slow: Arc<AtomicBool>) -> CheckResult {
     // The read does not touch the disk of the CRDT replicas.
     let health = *node.health.borrow();
     if let Some(problem) = health.problem().filter(|_| health.is_disk_stalled) {
@@ -81,8 +89,20 @@ async fn read_from(node: &NodeHandle) -> CheckResult {
     }
     let read = node.request(Request::Read, READ_TIMEOUT);
     match timeout(Duration::from_millis(HTTP_PROBE_MS_MAX), read).await {
-        Ok(Ok(_)) => node.crdt().why_unready().map_or(Ok(()), |why| Err(why.to_owned())),
-        Ok(Err(failure)) => Err(failure.to_error().message().to_owned()),
-        Err(_) => Err(format!("the node did not respond within {HTTP_PROBE_MS_MAX} ms")),
+        Ok(Ok(_)) => is_slow.store(false, Ordering::Relaxed),
+        Ok(Err(failure)) if failure.reason == FailureReason::Timeout => {
+            let (node, was_slow) = (node.clone(), is_slow.load(Ordering::Relaxed));
+            tokio::spawn(async move {
+                let read = node.request(Request::Read, Duration::from_millis(NODE_STALL_MS_MAX));
+                is_slow.store(read.await.is_ok(), Ordering::Relaxed);
+            });
+            if !was_slow || health.is_behind {
+                return Err(failure.to_error().message().to_owned());
+            }
+        }
+        Ok(Err(failure)) => return Err(failure.to_error().message().to_owned()),
+        Err(_) => return Err(format!("the node did not respond within {HTTP_PROBE_MS_MAX} ms")),
     }
+    let vote = node.health.borrow().awaits_vote.then_some(MemberStatus::AWAITS_VOTE);
+    node.crdt().why_unready().or(vote).map_or(Ok(()), |why| Err(why.to_owned()))
 }

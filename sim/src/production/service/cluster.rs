@@ -1,0 +1,290 @@
+//! Machines with production nodes, as an operator and the clients see them.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use madsim::runtime::Handle;
+use madsim::task::NodeId as ProcessId;
+use madsim::time::sleep;
+use plimsoll::client::{Client, ClientOptions};
+use plimsoll::cluster::{ClusterAccess, ClusterSession};
+use plimsoll::keyspace::Keyspace;
+use plimsoll::node::{ClusterNode, Disks, NetworkOptions, NodeOptions, RandomNumbers, Readiness};
+use plimsoll::protocol::{MemberStatus, Phase};
+use plimsoll::raft::{ClusterId, RaftId, Role};
+use plimsoll::store::{CrdtStore, RaftStore, StoreHandle};
+use plimsoll::value::Value;
+use tokio::sync::oneshot;
+
+use crate::production::disk::HostDisk;
+use crate::production::event_log::{EventKind, EventLog};
+use crate::production::hosts::{CLUSTER_EPOCH, Host, HostRole, secret};
+use crate::production::proxy::{
+    OPERATOR, PROXY_IP, Proxy, client_listen_address, client_proxy_address, member_listen_address,
+};
+use crate::production::runtime::{create_process, now, spawn_in};
+use crate::production::wire::Wire;
+use crate::promises::{CLIENTS_ARE_SERVED, NODES_BECOME_READY, Violation};
+use crate::rng::Rng;
+
+/// Longest round trip that the default settings support.
+pub const ROUND_TRIP_MS_MAX: u64 = 300;
+pub const MBIT: u64 = 1_000_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub type Checked<T = ()> = Result<T, Violation>;
+
+#[derive(Clone)]
+pub struct Journal(pub Arc<Mutex<Records>>);
+
+pub struct Records {
+    pub event_log: EventLog,
+    pub calls: u64,
+    /// First violation that a task in the background has found.
+    pub violation: Option<Violation>,
+}
+
+impl Journal {
+    pub fn lock(&self) -> MutexGuard<'_, Records> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn note(&self, host: Option<u8>, text: &str) {
+        self.lock().event_log.add(host, EventKind::Major, format_args!("{text}"));
+    }
+}
+
+pub struct Cluster {
+    pub rng: Rng,
+    pub journal: Journal,
+    pub proxy: Proxy,
+    pub machines: Vec<Machine>,
+    /// Sets the options that differ from the defaults.
+    pub configure: Box<dyn Fn(&mut NodeOptions)>,
+    proxy_process: ProcessId,
+    client_process: ProcessId,
+}
+
+pub struct Machine {
+    host: Host,
+    pub name: String,
+    node: Option<(Arc<ClusterNode>, Readiness)>,
+}
+
+impl Cluster {
+    pub fn new(seed: u64, journal: Journal) -> Self {
+        Self {
+            rng: Rng::new(seed),
+            journal,
+            proxy: Proxy::default(),
+            machines: Vec::new(),
+            configure: Box::new(|_| {}),
+            proxy_process: Handle::current().create_node().name("proxy").ip(PROXY_IP).build().id(),
+            client_process: create_process("clients", OPERATOR),
+        }
+    }
+
+    pub fn lay_wire(&mut self, endpoint: u8, round_trip_ms: u64, bits_per_second: u64) {
+        let delay = Duration::from_micros(round_trip_ms * 500);
+        self.proxy.set_wire(endpoint, Wire::new(delay, bits_per_second, self.rng.next()));
+        let name = if endpoint == OPERATOR { "the clients".into() } else { format!("n{endpoint}") };
+        let speed = bits_per_second / MBIT;
+        self.journal.note(None, &format!("packets to {name} take {delay:?}, at {speed} Mbit/s"));
+    }
+
+    /// Adds a machine with empty disks, and returns its index.
+    pub fn add_machine(&mut self, round_trip_ms: u64, bits_per_second: u64) -> u8 {
+        let index = u8::try_from(self.machines.len()).expect("a run has few machines");
+        let host = Host::new(index, HostRole::Joiner, 0);
+        for (outer, inner) in [
+            (host.member_proxy_address(), member_listen_address(index)),
+            (client_proxy_address(index), client_listen_address(index)),
+        ] {
+            spawn_in(
+                self.proxy_process,
+                self.proxy.clone().accept_connections(index, outer, inner),
+            );
+        }
+        self.machines.push(Machine { name: host.name(), host, node: None });
+        self.lay_wire(index, round_trip_ms, bits_per_second);
+        index
+    }
+
+    pub fn running(&self) -> Vec<u8> {
+        self.machines.iter().filter(|it| it.node.is_some()).map(|it| it.host.index).collect()
+    }
+
+    pub async fn start(&mut self, index: u8) {
+        let Machine { host, name, .. } = &self.machines[usize::from(index)];
+        self.journal.note(Some(index), &format!("starts under the name {name}"));
+        let mut options = NodeOptions::alone(name, host.clock.clone());
+        options.network = Some(NetworkOptions {
+            secret: secret(),
+            listen: member_listen_address(index).to_string(),
+            listen_clients: Some(client_listen_address(index).to_string()),
+            advertise: host.address(),
+            join: self.machines.iter().map(|it| it.host.address()).collect(),
+        });
+        (self.configure)(&mut options);
+        let [id, cluster, seed] = [(); 3].map(|()| self.rng.next().max(1));
+        let random = RandomNumbers {
+            id: RaftId(id),
+            cluster: ClusterId(cluster),
+            epoch: CLUSTER_EPOCH,
+            seed,
+        };
+        let disks = Disks { raft: host.raft_disk.clone(), crdt: Some(host.replica_disk.clone()) };
+        Handle::current().restart(host.process);
+        let node = run_in(host.process, ClusterNode::open_on(disks, options, random)).await;
+        let node = node.expect("a node with healthy disks starts");
+        let readiness = Readiness::new(node.handle().clone());
+        self.machines[usize::from(index)].node = Some((Arc::new(node), readiness));
+    }
+
+    pub async fn stop(&mut self, index: u8, is_orderly: bool) {
+        self.journal.note(Some(index), if is_orderly { "is asked to stop" } else { "is killed" });
+        let Machine { host, node, .. } = &mut self.machines[usize::from(index)];
+        let (node, _) = node.take().expect("the node runs");
+        if is_orderly {
+            run_in(host.process, async move { node.close().await }).await;
+        }
+        host.abort_tasks();
+        sleep(Duration::from_millis(1)).await;
+    }
+
+    pub fn empty_disks(&mut self, index: u8) {
+        self.journal.note(Some(index), "gets empty disks");
+        let host = &mut self.machines[usize::from(index)].host;
+        (host.raft_disk, host.replica_disk) = (HostDisk::default(), HostDisk::default());
+    }
+
+    /// Lets a moment pass, and fails if a task in the background has found a violation.
+    pub async fn pause(&self) -> Checked {
+        sleep(POLL_INTERVAL).await;
+        self.journal.lock().violation.take().map_or(Ok(()), Err)
+    }
+
+    /// Returns the answer of a node to `/readyz`.
+    pub async fn readiness(&self, index: u8) -> Result<(), String> {
+        let Machine { host, node, .. } = &self.machines[usize::from(index)];
+        let (_, readiness) = node.clone().expect("the node runs");
+        run_in(host.process, async move { readiness.check().await }).await
+    }
+
+    pub async fn until_ready(&self, index: u8, time_limit: Duration) -> Checked {
+        let deadline = now() + time_limit;
+        while let Err(why) = self.readiness(index).await {
+            if now() > deadline {
+                let details = format!("n{index} is not ready after {time_limit:?}: {why}");
+                return Err(NODES_BECOME_READY.broken(details));
+            }
+            self.pause().await?;
+        }
+        self.journal.note(Some(index), "is ready");
+        Ok(())
+    }
+
+    pub async fn status(&self, index: u8) -> Option<MemberStatus> {
+        let (node, _) = self.machines[usize::from(index)].node.as_ref()?;
+        let Phase::Member(status) = node.handle().status().await?.phase else { return None };
+        Some(*status)
+    }
+
+    /// Waits for a leader, and returns its machine and its status.
+    pub async fn leader(&self) -> Checked<(u8, MemberStatus)> {
+        let deadline = now() + Duration::from_secs(30);
+        while now() < deadline {
+            for index in self.running() {
+                if let Some(status) =
+                    self.status(index).await.filter(|it| it.raft.role == Role::Leader)
+                {
+                    return Ok((index, status));
+                }
+            }
+            self.pause().await?;
+        }
+        Err(CLIENTS_ARE_SERVED.broken(format!("the nodes {:?} elect no leader", self.running())))
+    }
+
+    /// Returns a new client with the addresses of these machines.
+    pub fn caller(&self, machines: &[u8]) -> Caller {
+        let addresses = machines.iter().map(|it| client_proxy_address(*it).to_string()).collect();
+        let client =
+            Client::of_engine(ClientOptions { addresses, secret: secret(), name: "client".into() });
+        let access = || ClusterAccess::Client(client.clone());
+        let keyspace = || Keyspace::new("data").expect("the name is valid");
+        let raft = RaftStore::new(Arc::new(ClusterSession::new(access())), keyspace());
+        Caller {
+            raft: StoreHandle::new("app:raft", Arc::new(raft)),
+            crdt: StoreHandle::new(
+                "app:crdt",
+                Arc::new(CrdtStore::new(access(), keyspace(), true)),
+            ),
+            client,
+            name: format!("a client of {machines:?}"),
+            process: self.client_process,
+            journal: self.journal.clone(),
+        }
+    }
+}
+
+/// A client whose calls must succeed.
+#[derive(Clone)]
+pub struct Caller {
+    pub raft: StoreHandle,
+    pub crdt: StoreHandle,
+    pub client: Client,
+    name: String,
+    process: ProcessId,
+    journal: Journal,
+}
+
+impl Caller {
+    pub async fn call<T: Send + 'static>(
+        &self,
+        what: String,
+        call: impl Future<Output = plimsoll::error::Result<T>> + Send + 'static,
+    ) -> Checked<T> {
+        let start = now();
+        let result = run_in(self.process, call).await;
+        let ending = result.as_ref().map_or_else(ToString::to_string, |_| "ok".to_owned());
+        let text =
+            format!("{} {what}: after {} ms, {ending}", self.name, (now() - start).as_millis());
+        let mut records = self.journal.lock();
+        records.calls += 1;
+        records.event_log.add_client_event(EventKind::Normal, format_args!("{text}"));
+        result.map_err(|_| CLIENTS_ARE_SERVED.broken(text))
+    }
+
+    pub async fn set(&self, store: &StoreHandle, key: &str, bytes: u64) -> Checked {
+        let what = format!("writes {bytes} bytes to {key} of {}", store.id());
+        let (store, key, value) = (store.clone(), key.to_owned(), "x".repeat(bytes as usize));
+        self.call(what, async move { store.set(&key, Value::from(value), None).await }).await
+    }
+
+    pub async fn has(&self, store: &StoreHandle, key: &str) -> Checked<bool> {
+        let what = format!("reads {key} of {}", store.id());
+        let (store, key) = (store.clone(), key.to_owned());
+        self.call(what, async move { store.has(&key).await }).await
+    }
+
+    /// Writes a new key of the Raft store, and reads it back.
+    pub async fn write_and_read(&self, key: &str) -> Checked {
+        self.set(&self.raft, key, 10).await?;
+        match self.has(&self.raft, key).await? {
+            true => Ok(()),
+            false => {
+                Err(CLIENTS_ARE_SERVED.broken(format!("{} does not find its {key}", self.name)))
+            }
+        }
+    }
+}
+
+async fn run_in<T: Send + 'static>(
+    process: ProcessId,
+    task: impl Future<Output = T> + Send + 'static,
+) -> T {
+    let (sender, result) = oneshot::channel();
+    spawn_in(process, async move { _ = sender.send(task.await) });
+    result.await.expect("the process outlives the task")
+}

@@ -1,0 +1,54 @@
+//! Scenarios in which a majority stays healthy, so that calls have no excuse to fail.
+//!
+//! The nodes have their default timeouts and limits, because the promise concerns these. `links`
+//! slows the network down, and `rollouts` restarts and replaces the nodes. Both use a `cluster`.
+
+mod cluster;
+mod links;
+mod rollouts;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::event_log::EventLog;
+use super::faults::Scenario;
+use super::report::{Report, simulate};
+use super::schedule::Schedule;
+use crate::faults::Rates;
+use crate::panics;
+use crate::report::text::Replacements;
+use crate::world::Summary;
+use cluster::{Cluster, Journal, Records};
+
+pub(super) fn run(schedule: &Schedule, event_log: EventLog) -> Report {
+    let Schedule { scenario, seed, .. } = *schedule;
+    let mut plan = crate::scenario::Scenario::custom("service", "", Rates::none()).plan(seed, None);
+    (plan.link_us_min, plan.link_us_max) = (20, 200);
+
+    let journal = Journal(Arc::new(Mutex::new(Records { event_log, calls: 0, violation: None })));
+    let (result, finish) = simulate(seed, &plan, &[], async {
+        let mut cluster = Cluster::new(seed, journal.clone());
+        let result = match scenario {
+            Scenario::Links => links::run(&mut cluster).await,
+            _ => rollouts::run(&mut cluster).await,
+        };
+        journal.note(None, "end of the run");
+        result
+    });
+    let result = result.unwrap_or_else(|panic| Err(panics::violation(&*panic, None)));
+
+    let Records { event_log, calls, violation } = &mut *journal.lock();
+    let result = violation.take().map_or(result, Err);
+    let end = event_log.last_time();
+    let page = event_log.recording.take().map(|recording| {
+        recording.into_page(result.as_ref().err(), Some(end), None, &Replacements::default())
+    });
+    finish(Report {
+        schedule: schedule.clone(),
+        page,
+        steps: end.step,
+        hash: event_log.hash(),
+        simulated_time: Duration::from_micros(end.at_us),
+        ..Report::of(result.map(|()| Summary { operations: *calls, definite: *calls }))
+    })
+}

@@ -1,0 +1,25 @@
+//! Promises of a cluster whose majority is healthy. `service` checks them.
+
+use super::Promise;
+
+pub(crate) const CLIENTS_ARE_SERVED: Promise = Promise {
+    name: "clients are served",
+    sentence: "while a majority of the voters runs and can talk, a client is served if any node on its list \
+               reaches the leader",
+};
+
+pub(crate) const SLOW_IS_NOT_LOST: Promise = Promise {
+    name: "slow is not lost",
+    sentence: "a slow network causes no election, and carries the data to each node about once",
+};
+
+pub(crate) const NODES_BECOME_READY: Promise = Promise {
+    name: "nodes become ready",
+    sentence: "nodes that can talk form one cluster, and each becomes ready",
+};
+
+pub(crate) const ROLLOUT_LOSES_NOTHING: Promise = Promise {
+    name: "a rollout loses nothing",
+    sentence: "an operator who stops a node when the previous one is ready loses no acknowledged write and \
+               no majority",
+};
