@@ -192,7 +192,7 @@ impl Cluster {
 
     /// Waits for a leader, and returns its machine and its status.
     pub async fn leader(&self) -> Checked<(u8, MemberStatus)> {
-        let deadline = now() + Duration::from_secs(30);
+        let deadline = now() + Duration::from_secs(60);
         while now() < deadline {
             for index in self.running() {
                 if let Some(status) =

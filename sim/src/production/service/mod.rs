@@ -1,6 +1,6 @@
 //! Scenarios in which a majority stays healthy, so that calls have no excuse to fail.
 //!
-//! The nodes have their default timeouts and limits, because the promise concerns these. `links`
+//! The nodes have their default limits, and in `links` their default timeouts. That scenario
 //! slows the network down, and `rollouts` restarts and replaces the nodes. Both use a `cluster`.
 
 mod cluster;

@@ -41,7 +41,10 @@ pub async fn run(cluster: &mut Cluster) -> Checked {
     let (count, expected) = cluster.rng.pick(&[(3, 3), (3, 3), (3, 2), (4, 3), (5, 3), (5, 3)]);
     let voters_max = cluster.rng.pick(&[3, 5]);
     let is_impatient = cluster.rng.chance(400_000);
+    // With a long election timeout, the leader notices a stop later than gossip does.
+    let election_ticks = cluster.rng.pick(&[10, 10, 40]);
     cluster.configure = Box::new(move |options| {
+        options.raft.election_ticks = election_ticks;
         (options.bootstrap_expect, options.voters_max) = (expected, voters_max);
         // Stopped members keep their places until the end of a rollout.
         options.standbys_max = 2 * count;
