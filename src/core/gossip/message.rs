@@ -126,9 +126,11 @@ impl Outgoing {
     }
 
     /// Returns true if the message carries entries, or must not overtake them.
+    ///
+    /// A report that arrived first would make its receiver fetch writes that are on their way.
     pub const fn is_bulk(&self) -> bool {
         match self {
-            Self::Envelope(envelope) => matches!(envelope.body, Body::Push(_) | Body::Answer(_)),
+            Self::Envelope(envelope) => !matches!(envelope.body, Body::Ask(_) | Body::WantDigest),
             Self::Hint { .. } => true,
             Self::Pull { .. } => false,
         }
