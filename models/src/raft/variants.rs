@@ -14,7 +14,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
         about: "a second leader takes over, while a client writes and a node crashes",
         standard: SearchScope {
             bounds: Bounds { timeouts: 1, puts: 1, crashes: 1, ..Bounds::WITH_LEADER },
-            unique_states: 55_904,
+            unique_states: 55_778,
         },
         deep: SearchScope {
             bounds: Bounds { timeouts: 2, puts: 1, crashes: 1, ..Bounds::WITH_LEADER },

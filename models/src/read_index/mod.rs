@@ -52,7 +52,7 @@ const MODELS: &[NamedModel<Bounds>] = &[
     NamedModel {
         name: "read_index",
         about: "a client reads at any node, while a new leader replaces a paused one",
-        standard: SearchScope { bounds: PAUSED_LEADER, unique_states: 1_022_959 },
+        standard: SearchScope { bounds: PAUSED_LEADER, unique_states: 1_020_269 },
         deep: SearchScope {
             bounds: Bounds { timeouts: 1, crashes: 1, ..ONE_READ },
             unique_states: 1_147_179,
