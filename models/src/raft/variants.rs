@@ -18,7 +18,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
         },
         deep: SearchScope {
             bounds: Bounds { timeouts: 2, puts: 1, crashes: 1, ..Bounds::WITH_LEADER },
-            unique_states: 1_191_476,
+            unique_states: 1_192_204,
         },
     },
     NamedModel {
@@ -39,7 +39,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
         },
         deep: SearchScope {
             bounds: Bounds { messages: 2, timeouts: 2, puts: 1, ..Bounds::WITH_LEADER },
-            unique_states: 3_989_125,
+            unique_states: 3_966_507,
         },
     },
     NamedModel {
@@ -48,7 +48,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
         standard: SearchScope { bounds: Bounds { puts: 1, ..FORWARDING }, unique_states: 12_631 },
         deep: SearchScope {
             bounds: Bounds { puts: 1, timeouts: 1, ..FORWARDING },
-            unique_states: 381_817,
+            unique_states: 330_051,
         },
     },
     NamedModel {

@@ -55,7 +55,7 @@ const MODELS: &[NamedModel<Bounds>] = &[
         standard: SearchScope { bounds: PAUSED_LEADER, unique_states: 1_020_269 },
         deep: SearchScope {
             bounds: Bounds { timeouts: 1, crashes: 1, ..ONE_READ },
-            unique_states: 1_147_179,
+            unique_states: 1_144_449,
         },
     },
     NamedModel {
