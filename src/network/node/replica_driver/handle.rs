@@ -402,7 +402,7 @@ impl std::fmt::Debug for CrdtHandle {
 /// Returns the error for a call after the node has stopped.
 fn stopped_error(published: &PublishedReplicas) -> Error {
     let why = published.stop_reason.as_deref().unwrap_or("it was closed");
-    Error::unavailable(format!("the node has stopped: {why}")).with_detail("reason", "stopping")
+    Error::unavailable(format!("the node has stopped: {why}"))
 }
 
 /// Converts a CRDT replica's reason for rejecting a read or write into an error for the user.
