@@ -107,7 +107,7 @@ fn history_stays_linearizable_while_processes_fail() {
     let until = Instant::now() + Duration::from_secs(seconds);
     // A client with a choice leaves an isolated node in time, so each node has a writer without one.
     let options = |number| match number {
-        0 | 2 | 4 => processes.client_options_of(number % NODES),
+        2 | 4 | 6 => processes.client_options_of(number % NODES),
         _ => processes.client_options(number % NODES),
     };
     let load = Load::start(runtime.handle(), 7, options);
