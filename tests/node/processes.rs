@@ -104,13 +104,14 @@ fn history_stays_linearizable_while_processes_fail() {
     processes.snapshot_often();
     processes.run_all();
     processes.serves();
-    let until = Instant::now() + Duration::from_secs(seconds);
     // A client with a choice leaves an isolated node in time, so each node has a writer without one.
     let options = |number| match number {
         2 | 4 | 6 => processes.client_options_of(number % NODES),
         _ => processes.client_options(number % NODES),
     };
     let load = Load::start(runtime.handle(), 7, options);
+    load.wait_for(30);
+    let until = Instant::now() + Duration::from_secs(seconds);
     let mut faults = 0;
     // A slow machine takes longer to choose leaders. Each fault occurs at least once nevertheless.
     while faults < FAULTS.len() || Instant::now() < until {
@@ -120,6 +121,12 @@ fn history_stays_linearizable_while_processes_fail() {
         let victim = (processes.settled_leader() + faults / FAULTS.len() % 2) % NODES;
         faults += 1;
         fault.happen(&mut processes, &links, victim);
+    }
+    // On a busy machine, a fault may have come while the writer had no session or no connection.
+    for _ in (0..5).take_while(|_| !load.had_unknown_outcome()) {
+        std::thread::sleep(3 * PAUSE);
+        let leader = processes.settled_leader();
+        Fault::Isolate.happen(&mut processes, &links, leader);
     }
     load.wait_for(300);
     let done = load.finish(runtime.handle(), || processes.logs());

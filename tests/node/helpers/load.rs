@@ -62,8 +62,10 @@ impl Load {
     pub fn start(runtime: &Handle, clients: u32, options: impl Fn(usize) -> ClientOptions) -> Self {
         let is_over = Arc::new(AtomicBool::new(false));
         let recorder = Shared::default();
+        let had_unknown = Arc::default();
         let worker = |n: u32| {
-            Worker::new(options(n as usize), Arc::clone(&recorder), u8::try_from(n).unwrap())
+            let (recorder, had_unknown) = (Arc::clone(&recorder), Arc::clone(&had_unknown));
+            Worker::new(options(n as usize), recorder, had_unknown, u8::try_from(n).unwrap())
         };
         let (tell, followed) = watch::channel(Followed::default());
         let follower = runtime.spawn(worker(0).follow(tell));
@@ -81,6 +83,11 @@ impl Load {
             history.calls.iter().filter(|call| matches!(call.outcome, Ended::Ok(_))).count() > calls
                 && self.followed.borrow().delivered > calls as u64 / 3
         });
+    }
+
+    /// Returns true if a write has ended with an unknown outcome, even if that is resolved by now.
+    pub fn had_unknown_outcome(&self) -> bool {
+        self.last.had_unknown.load(Ordering::Relaxed)
     }
 
     /// Stops the clients and checks the result: the history must be linearizable, and the follower
@@ -145,11 +152,18 @@ struct Worker {
     seen: Option<Version>,
     /// Calls whose outcome is still unknown.
     unknown: VecDeque<(u32, Error)>,
+    /// Shared by all clients.
+    had_unknown: Arc<AtomicBool>,
     did: Done,
 }
 
 impl Worker {
-    fn new(options: ClientOptions, recorder: Shared, number: u8) -> Self {
+    fn new(
+        options: ClientOptions,
+        recorder: Shared,
+        had_unknown: Arc<AtomicBool>,
+        number: u8,
+    ) -> Self {
         let latest = Arc::new(PositionRecorder::default());
         let client = Client::with_observer(options, Arc::clone(&latest) as Arc<dyn ClientObserver>);
         let session = ClusterSession::new(ClusterAccess::Client(client));
@@ -162,6 +176,7 @@ impl Worker {
             draw: Draw::new(u64::from(number)),
             seen: None,
             unknown: VecDeque::new(),
+            had_unknown,
             did: Done::default(),
         }
     }
@@ -297,6 +312,7 @@ impl Worker {
             Ok(answer) => self.end(call, Ended::Ok(answer)),
             Err(error) if error.outcome() == Some(Outcome::Unknown) => {
                 self.end(call, Ended::Unknown);
+                self.had_unknown.store(true, Ordering::Relaxed);
                 self.unknown.push_back((call, error));
             }
             Err(error) => self.end(call, refused(&error)),
