@@ -276,6 +276,32 @@ async fn joining_node_does_not_change_durable_while_a_member_is_down() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn calls_move_on_from_a_node_that_stops() {
+    let mut cluster = founded().await;
+    let (stopped, has_stopped) = tokio::sync::watch::channel(false);
+    let mut callers = Vec::new();
+    for number in 0..8 {
+        let sessions = store(ClusterAccess::Client(cluster.client_from(0)), false);
+        write(&sessions, "k", number).await;
+        let has_stopped = has_stopped.clone();
+        callers.push(tokio::spawn(async move {
+            while !*has_stopped.borrow() {
+                sessions.has("k").await.unwrap();
+                // The connection may end before the answer to a write, which nobody may repeat.
+                if let Err(error) = sessions.put("k", number, PutOptions::default()).await {
+                    assert_eq!(error.outcome(), Some(Outcome::Unknown), "{error}");
+                }
+            }
+        }));
+    }
+    cluster.nodes.stop(0).await;
+    stopped.send_replace(true);
+    for caller in callers {
+        caller.await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_stays_with_its_node_without_a_majority() {
     let mut cluster = founded().await;
     let client = cluster.client_from(0);

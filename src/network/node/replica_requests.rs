@@ -34,7 +34,14 @@ pub(super) async fn respond(
     request: ReplicaRequest,
     timeout: Duration,
 ) -> ClientResponse {
-    execute(replicas, kind, request, timeout).await.unwrap_or_else(error_response)
+    match execute(replicas, kind, request, timeout).await {
+        Ok(response) => response,
+        // With this reason, a client tries another node. A caller in this process has no other.
+        Err(error) if error.kind() == ErrorKind::Unavailable && replicas.is_closed() => {
+            error_response(error.with_detail("reason", "stopping"))
+        }
+        Err(error) => error_response(error),
+    }
 }
 
 /// Executes a client's request on one of this node's CRDT replicas.

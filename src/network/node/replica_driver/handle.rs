@@ -179,6 +179,11 @@ impl CrdtHandle {
         }
     }
 
+    /// Returns true if the replicas take no more calls, because the node stops or has stopped.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.requests.is_closed() || self.published.borrow().stop_reason.is_some()
+    }
+
     /// Converts the rejection of a write. Correct clocks do not help if the data itself is ahead.
     fn explain(&self, kind: ReplicaKind, rejection: ReplicaRejection) -> Error {
         let used = self.with_replica(kind, Replica::timestamp_upper_bound).unwrap_or_default();

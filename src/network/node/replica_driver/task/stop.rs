@@ -5,7 +5,7 @@
 //! first part is slow, these would pile up. The node then refuses further CRDT writes, and passes all
 //! earlier ones on while it still serves the other calls.
 
-use super::ReplicaDriver;
+use super::{Refusal, ReplicaDriver, Request};
 use crate::core::types::clock::Now;
 use crate::network::node::replica_driver::REPLICA_KINDS;
 
@@ -21,9 +21,13 @@ impl ReplicaDriver {
     /// Makes the CRDT replicas stop accepting requests.
     pub(super) fn begin_shutdown(&mut self) {
         self.stage = Stage::FinishingWrites;
-        // Drop the queued requests, so that their callers fail at once.
+        // The queued requests fail at once. A refused write can move to another node.
         self.channels.requests.close();
-        while self.channels.requests.try_recv().is_ok() {}
+        while let Ok(request) = self.channels.requests.try_recv() {
+            if let Request::Write(write) = request {
+                _ = write.result_sender.send(Err(Refusal::Stopping));
+            }
+        }
     }
 
     /// Returns true if the task may end.
