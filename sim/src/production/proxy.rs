@@ -110,6 +110,8 @@ struct ProxyState {
     last_connections: BTreeMap<Endpoint, u64>,
     /// Number of times that the connections which an endpoint has opened were silenced.
     silence_counts: BTreeMap<Endpoint, u64>,
+    /// The same for the connections on one link.
+    link_silence_counts: BTreeMap<Link, u64>,
     /// Address of the process that has the ports of a host, if several run there.
     redirections: BTreeMap<Endpoint, IpAddr>,
     wires: BTreeMap<Endpoint, Wire>,
@@ -149,6 +151,11 @@ impl Proxy {
 
     pub fn silence(&self, endpoint: Endpoint) {
         *self.lock().silence_counts.entry(endpoint).or_default() += 1;
+        self.0.faults_changed.notify_waiters();
+    }
+
+    pub fn silence_link(&self, link: Link) {
+        *self.lock().link_silence_counts.entry(link).or_default() += 1;
         self.0.faults_changed.notify_waiters();
     }
 
@@ -237,20 +244,21 @@ impl Proxy {
         let (incoming_reader, incoming_writer) = split(&mut incoming);
         let (outgoing_reader, outgoing_writer) = split(&mut outgoing);
 
+        let silences = |it: &ProxyState| {
+            (it.silence_counts.get(&link.from).copied(), it.link_silence_counts.get(&link).copied())
+        };
         // As soon as one branch ends, both streams are dropped and so closed.
         tokio::select! {
             biased;
             () = self.wait_for_next(|it| it.cut_counts.get(&link).copied()) => {}
-            () = self.wait_for_next(|it| it.silence_counts.get(&link.from).copied()) => {
-                std::future::pending().await
-            }
+            () = self.wait_for_next(silences) => std::future::pending().await,
             () = self.forward_bytes(incoming_reader, outgoing_writer, link) => {}
             () = self.forward_bytes(outgoing_reader, incoming_writer, link.reversed()) => {}
         }
     }
 
     /// Waits until a count of faults grows. Earlier faults don't affect a new connection.
-    async fn wait_for_next(&self, count: impl Fn(&ProxyState) -> Option<u64>) {
+    async fn wait_for_next<T: Eq>(&self, count: impl Fn(&ProxyState) -> T) {
         let initial_count = count(&self.lock());
         while count(&self.lock()) == initial_count {
             self.wait_for_fault_change().await;

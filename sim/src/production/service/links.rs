@@ -68,11 +68,12 @@ impl Run<'_> {
         self.needed_bytes = vec![0; self.nodes.len()];
         let followers = self.nodes_without(self.leader);
         let follower = self.cluster.rng.pick(&followers);
-        match self.cluster.rng.below(5) {
+        match self.cluster.rng.below(6) {
             0 => self.write_large_values().await?,
             1 => self.gossip_over_a_thin_wire(follower).await?,
             2 => self.catch_up_over_a_thin_wire(follower).await?,
             3 => self.import(follower).await?,
+            4 => self.lose_connections_on_a_thin_wire(follower).await?,
             _ => self.cut_the_first_node_off(follower).await?,
         }
 
@@ -179,7 +180,7 @@ impl Run<'_> {
     async fn gossip_over_a_thin_wire(&mut self, thin: u8) -> Checked {
         let speed = self.set_speed(thin, MBIT);
         let source = self.cluster.rng.pick(&self.nodes_without(thin));
-        let (writer, reader) = (self.cluster.caller(&[source]), self.cluster.caller(&[thin]));
+        let writer = self.cluster.caller(&[source]);
         let (count, bytes) = self.cluster.rng.pick(&[(1, 1_000_000), (3, 600_000), (150, 6_000)]);
         let keys = Vec::from_iter((0..count).map(|_| self.new_key(bytes)));
         if count > 3 && self.nodes.len() > 4 {
@@ -193,9 +194,15 @@ impl Run<'_> {
         for write in Vec::from_iter(writes) {
             write.await.expect("the task is not aborted")?;
         }
+        self.until_gossiped(thin, keys.iter().rev().take(3)).await?;
+        self.set_speed(thin, speed);
+        Ok(())
+    }
 
+    async fn until_gossiped(&self, thin: u8, keys: impl IntoIterator<Item = &String>) -> Checked {
+        let reader = self.cluster.caller(&[thin]);
         let deadline = now() + self.time_on_a_thin_wire(thin);
-        for key in keys.iter().rev().take(3) {
+        for key in keys {
             while !reader.has(&reader.crdt, key).await? {
                 if now() > deadline {
                     return Err(SLOW_IS_NOT_LOST.broken(format!("{key} does not reach n{thin}")));
@@ -205,7 +212,6 @@ impl Run<'_> {
                 sleep(Duration::from_secs(1)).await;
             }
         }
-        self.set_speed(thin, speed);
         Ok(())
     }
 
@@ -234,6 +240,52 @@ impl Run<'_> {
         caller.has(&caller.crdt, "small").await?;
         caller.write_and_read(&format!("small-{}", now().as_millis())).await?;
         self.cluster.until_ready(thin, self.time_on_a_thin_wire(thin)).await?;
+        self.set_speed(thin, speed);
+        Ok(())
+    }
+
+    /// Resets or silences the connections of a follower while it copies. Lost must not pass for slow.
+    async fn lose_connections_on_a_thin_wire(&mut self, thin: u8) -> Checked {
+        self.cluster.stop(thin, false).await;
+        sleep(Duration::from_secs(2)).await;
+        self.write_large_value(self.leader).await?;
+        let (writer, key) = (self.cluster.caller(&[self.leader]), self.new_key(600_000));
+        writer.set(&writer.crdt, &key, 600_000).await?;
+        if self.cluster.rng.chance(500_000) {
+            self.cluster.empty_disks(thin);
+            // One member joins and one leaves. Each time, a replica must discard an answer that is on
+            // its way, or deleted keys could return (rule 11 in docs/design/crdt.md).
+            for follower in self.nodes_without(self.leader) {
+                self.needed_bytes[usize::from(follower)] += 2 * 600_000;
+            }
+            self.needed_bytes[usize::from(thin)] = self.stored_bytes;
+        }
+        let speed = self.set_speed(thin, MBIT);
+        self.cluster.start(thin).await;
+
+        for _ in 0..self.cluster.rng.between(1, 3) {
+            let pause_ms = self.cluster.rng.between(500, 8_000);
+            sleep(Duration::from_millis(pause_ms)).await;
+            // All that has arrived in the meantime may be the start of one message.
+            self.needed_bytes[usize::from(thin)] += pause_ms * MBIT / 8_000;
+            let inward = Link { from: self.cluster.rng.pick(&self.nodes_without(thin)), to: thin };
+            let link = self.cluster.rng.pick(&[inward, inward, inward.reversed()]);
+            let is_silent = self.cluster.rng.chance(500_000);
+            let fate = if is_silent { "go silent" } else { "are reset" };
+            let text = format!("its connections to n{} {fate}", link.to);
+            self.cluster.journal.note(Some(link.from), &text);
+            if is_silent {
+                self.cluster.proxy.silence_link(link);
+            } else {
+                self.cluster.proxy.cut([link].into());
+            }
+        }
+
+        let time = self.time_on_a_thin_wire(thin);
+        self.cluster.until_ready(thin, time).await?;
+        self.until_gossiped(thin, [&key]).await?;
+        // The next episode needs the connections that have been idle since.
+        sleep(START_TIME).await;
         self.set_speed(thin, speed);
         Ok(())
     }
