@@ -33,6 +33,8 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const AFFORDABLE: usize = 48;
 /// Number of reads in a round of the check for leaks.
 const READS_PER_ROUND: isize = 100;
+/// A socket of madsim grows once, at its 32nd message. With keepalives alone, that takes eight rounds.
+const ROUNDS_MAX: usize = 9;
 /// Memory that a read may seem to leave behind, in bytes. Timers and queues of the runtime vary.
 const BYTES_PER_READ_MAX: isize = 150;
 
@@ -106,7 +108,7 @@ impl Run {
         let (sender, result) = oneshot::channel();
         spawn_in(self.helper_processes.operator, async move {
             let (client, mut least) = (client_of(&[host]), isize::MAX);
-            for _ in 0..3 {
+            for _ in 0..ROUNDS_MAX {
                 let before = heap::bytes_in_use();
                 // A node serves these two on different paths.
                 for _ in 0..READS_PER_ROUND / 2 {
