@@ -112,6 +112,7 @@ impl Run {
             FaultKind::HangDisk => {
                 let delay_us = self.rng.between(6_000_000, 12_000_000);
                 self.slow_down_disks(kind, host_index, delay_us, 500);
+                self.monitor.record_hanging_disk(host_index, delay_us);
             }
             FaultKind::CrashInRecovery => self.crash_in_recovery(host_index),
             FaultKind::LostReplicas => self.lose_replicas(host_index),

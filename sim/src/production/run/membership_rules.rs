@@ -52,6 +52,8 @@ pub(super) struct MembershipMonitor {
     running_since_us: BTreeMap<u8, u64>,
     /// Last time at which each host was running, in microseconds.
     last_running_us: BTreeMap<u8, u64>,
+    /// Time until which a write may hang on each host, in microseconds.
+    disk_hangs_until_us: BTreeMap<u8, u64>,
 }
 
 impl MembershipMonitor {
@@ -61,6 +63,11 @@ impl MembershipMonitor {
         since_us(other).zip(since_us(host)).is_some_and(|(other_us, host_us)| {
             other_us.max(self.last_network_fault_us) + TIME_TO_REACH_HOST_US < host_us
         })
+    }
+
+    pub fn record_hanging_disk(&mut self, host: u8, duration_us: u64) {
+        let until_us = self.disk_hangs_until_us.entry(host).or_default();
+        *until_us = (now_us() + duration_us).max(*until_us);
     }
 
     /// Records the host on which each member runs. A member named `n1` runs on host 1.
@@ -356,8 +363,9 @@ impl Run {
         // After a restart or a network fault, the leader needs some time to reach the host again.
         // So both the host and the network must have been healthy for longer than that.
         let healthy_since_us = running_since_us.max(self.monitor.last_network_fault_us);
-        let healthy_for_us = now_us() - healthy_since_us;
-        healthy_for_us > TIME_TO_REACH_HOST_US
+        // A follower answers its leader only after its earlier writes are on the disk.
+        let silent_until_us = self.monitor.disk_hangs_until_us.get(&host).copied().unwrap_or(0);
+        now_us() > healthy_since_us.max(silent_until_us) + TIME_TO_REACH_HOST_US
     }
 }
 
