@@ -124,7 +124,8 @@ async fn restore_old_backup(host: u8) -> Result<()> {
     let snapshot = download_backup(client.clone()).await?;
     let mut watch = client.watch(&keyspace("operator"), Bytes::new(), None, PATIENCE).await?;
     put(&ClusterSession::new(ClusterAccess::Client(client)), PATIENCE).await?;
-    let (epoch, issued) = watch.next().await?;
+    let silence = Error::timeout("the watch is silent");
+    let (epoch, issued) = timeout(PATIENCE, watch.next()).await.map_err(|_| silence)??;
 
     let mut disk = MemDisk::new();
     let member = Member { id: RaftId(1), name: "restored".to_owned(), address: String::new() };
