@@ -7,6 +7,7 @@
 
 use plimsoll::crdt::{MemberId, Replica, ReplicaRejection};
 use plimsoll::gossip::{Node, ReplicaKind};
+use plimsoll::limits::simulated;
 
 use super::ReplicaPart;
 use super::checks::contents_hash;
@@ -91,10 +92,17 @@ impl ReplicaPart<'_> {
         // directions, so we add twice the bound on clock error.
         let clock_bound_us = self.run.plan.clock_bound_ms * 1_000;
         self.run.schedule_after(
-            CONVERGENCE_TIME_US + 2 * clock_bound_us,
+            CONVERGENCE_TIME_US.max(2 * self.time_to_examine_tombstones_us()) + 2 * clock_bound_us,
             ReplicaEvent::ExpectConvergence,
         );
         Ok(())
+    }
+
+    /// Returns 0, unless the run has lowered the number of tombstones that a replica examines each second.
+    fn time_to_examine_tombstones_us(&self) -> u64 {
+        let replicas = self.hosts.iter().flat_map(|host| REPLICA_KINDS.map(|it| host.replica(it)));
+        let most = replicas.flatten().map(|it| it.map().tombstones_len()).max().unwrap_or(0);
+        (most / simulated::value("TOMBSTONES_PER_GC_MAX", usize::MAX)) as u64 * 1_000_000
     }
 
     /// Checks that a member runs, and has fetched the data of the other members.
