@@ -27,6 +27,7 @@ pub(crate) fn trim_quotes(text: &str) -> &str {
 }
 
 /// Returns the items of a list that is separated by commas or blanks. Empty items are left out.
+#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only clients read such lists"))]
 pub(crate) fn split_list(list: &str) -> impl Iterator<Item = &str> {
     let items = trim_quotes(list).split(|c: char| c == ',' || c.is_whitespace());
     items.map(trim_quotes).filter(|item| !item.is_empty())
