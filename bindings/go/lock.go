@@ -20,7 +20,7 @@ type Lock struct {
 	end atomic.Pointer[Error]
 }
 
-// Lock waits for a lock. It takes [TTL], [Wait] and [ClockBound].
+// Lock waits for a lock. It takes [TTL], [Wait], [ClockBound] and [KeepAfterCrash].
 //
 // The context limits only this call. If someone else still holds the lock at the end of [Wait], the
 // error is [ErrAlreadyExists]. No error needs to be resolved: the engine removes what the attempt

@@ -72,6 +72,11 @@ func ClockBound(bound time.Duration) Option {
 	return Option{func(_ *call, o *C.plimsoll_options_t) { o.clock_bound = C.double(bound.Seconds()) }}
 }
 
+// KeepAfterCrash keeps a lock taken until it expires if this process crashes, because its children may work on.
+func KeepAfterCrash() Option {
+	return Option{func(_ *call, o *C.plimsoll_options_t) { o.keep_after_crash = true }}
+}
+
 func (c *call) convert(options []Option) *C.plimsoll_options_t {
 	converted := &allocate[C.plimsoll_options_t](c, 1)[0]
 	converted.size = C.sizeof_plimsoll_options_t

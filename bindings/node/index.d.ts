@@ -192,6 +192,8 @@ export interface LockOptions {
   wait?: number | undefined;
   /** The cluster's `raft.clock_bound` in seconds, for a client whose configuration lacks it. */
   clockBound?: number | undefined;
+  /** Keeps the lock taken until it expires if this process crashes, because its children may work on. */
+  keepAfterCrash?: boolean | undefined;
   /** Ends the wait with the reason of the signal. It has no effect on a lock that is held. */
   signal?: AbortSignal | undefined;
 }

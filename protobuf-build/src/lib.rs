@@ -44,7 +44,8 @@ impl Builder {
 
     /// Writes a module for each file, and `mod.rs`, to the folder `protos` of the build's output.
     pub fn generate(&self) {
-        let out = PathBuf::from(env::var_os("OUT_DIR").expect("a build script has OUT_DIR")).join("protos");
+        let out = PathBuf::from(env::var_os("OUT_DIR").expect("a build script has OUT_DIR"))
+            .join("protos");
         fs::create_dir_all(&out).unwrap_or_else(|error| panic!("{}: {error}", out.display()));
         let customize = Customize {
             carllerche_bytes_for_bytes: Some(true),
@@ -60,6 +61,7 @@ impl Builder {
             .unwrap_or_else(|error| panic!("{:?}: {error}", self.files));
         let names = self.files.iter().filter_map(|file| file.file_stem());
         let modules: String = names.map(|name| format!("pub mod {};\n", name.display())).collect();
-        fs::write(out.join("mod.rs"), modules).unwrap_or_else(|error| panic!("{}: {error}", out.display()));
+        fs::write(out.join("mod.rs"), modules)
+            .unwrap_or_else(|error| panic!("{}: {error}", out.display()));
     }
 }

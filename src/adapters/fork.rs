@@ -69,7 +69,7 @@ impl Drop for Delay {
 
 /// Mark of a file that a child closes. It must be dropped before the file is closed.
 #[derive(Debug)]
-pub(crate) struct Mark(i32);
+pub(crate) struct Mark(pub i32);
 
 impl Mark {
     /// Marks the open file with this number.

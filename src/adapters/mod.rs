@@ -11,6 +11,7 @@
 //! | `explain` | the page of a failure |
 //! | `private_files`, `fork` | modes of new files; files that a forked child closes |
 //! | `boot_clock` | a monotonic clock that counts sleep |
+//! | `process_end` | proof that another process has ended |
 
 #[cfg(all(feature = "node", feature = "store"))]
 pub(crate) mod backup_file;
@@ -27,6 +28,8 @@ pub mod history;
 pub mod json;
 #[cfg(any(feature = "fs", feature = "sql"))]
 pub(crate) mod private_files;
+#[cfg(any(feature = "node", feature = "store"))]
+pub(crate) mod process_end;
 #[cfg(feature = "sql")]
 pub mod sql;
 #[cfg(feature = "fs")]

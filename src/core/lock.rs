@@ -8,6 +8,8 @@
 //! 2. The holder renews the entry after a third of the TTL, if it still has the holder's version.
 //! 3. The holder deletes that version when its caller releases the lock.
 //!
+//! A holder that waits replaces the entry of another one only with the [`Proof`] that it is abandoned.
+//!
 //! A driver sends each [`Request`] of [`Holder::poll`] to the store, and passes in the [`Answer`].
 //! It polls again after every input, and at [`Holder::wake_at`]. All times are milliseconds on the
 //! holder's monotonic clock.
@@ -78,6 +80,18 @@ pub enum Answer {
     Unresolvable,
 }
 
+/// What a driver can prove about the owner of an entry that it has read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Proof {
+    /// The owner may still run, even if it is paused or cut off.
+    None,
+    /// The owner has ended, but its last writes may still take effect.
+    Ended,
+    /// The owner has ended, and the store has then executed or dropped all its writes.
+    Settled,
+}
+
 /// Report of a watch. It may be late or lost, so it only makes the holder read the entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Hint {
@@ -134,6 +148,8 @@ enum Known {
     Own(Version),
     /// Someone else has the key. The holder reads it again at this time.
     Taken { recheck_at_ms: u64 },
+    /// Someone else has left this version behind.
+    Abandoned(Version),
     /// Only a read can show whether the holder has an entry.
     Nothing,
 }
@@ -155,6 +171,8 @@ pub struct Holder {
     has_stray_write: bool,
     /// True if a hint has arrived since the last read was sent.
     has_hint: bool,
+    /// True while a limited wait has not seen the entry in its way, which may be abandoned.
+    owes_read: bool,
     is_calling: bool,
     /// End of the pause after a failed call.
     retry_at_ms: u64,
@@ -179,6 +197,7 @@ impl Holder {
             unsettled_ms: None,
             has_stray_write: false,
             has_hint: false,
+            owes_read: give_up_at_ms < u64::MAX,
             is_calling: false,
             retry_at_ms: 0,
             turn_at_ms: 0,
@@ -191,6 +210,7 @@ impl Holder {
     pub fn phase(&self, now_ms: u64) -> Phase {
         match (self.phase, self.obstacle) {
             (Phase::Held { .. }, _) if now_ms >= self.held_until_ms() => Phase::Ended(End::Expired),
+            (Phase::Waiting, Some(Obstacle::Taken)) if self.owes_read => Phase::Waiting,
             (Phase::Waiting, Some(obstacle)) if now_ms >= self.give_up_at_ms => {
                 Phase::Ended(End::GaveUp(obstacle))
             }
@@ -210,10 +230,17 @@ impl Holder {
         self.obstacle
     }
 
+    /// Returns true if the holder's next put is a renewal.
+    #[cfg(feature = "store")]
+    pub(crate) const fn has_entry(&self) -> bool {
+        matches!(self.known, Known::Own(_))
+    }
+
     /// Returns true if the lock is released, and the holder has neither an entry nor an open write.
     #[must_use]
     pub const fn is_cleaned_up(&self) -> bool {
-        let has_no_entry = matches!(self.known, Known::Free | Known::Taken { .. });
+        let has_no_entry =
+            matches!(self.known, Known::Free | Known::Taken { .. } | Known::Abandoned(_));
         self.quit_at_ms.is_some() && self.unsettled_ms.is_none() && has_no_entry
     }
 
@@ -251,10 +278,16 @@ impl Holder {
 
     /// Takes the answer to the last request.
     pub fn answer(&mut self, now_ms: u64, answer: Answer) {
+        self.answer_with_proof(now_ms, answer, Proof::None);
+    }
+
+    /// Takes the answer to the last request, and what is known about the owner of an entry in it.
+    pub fn answer_with_proof(&mut self, now_ms: u64, answer: Answer, proof: Proof) {
         assert!(self.is_calling, "an answer follows a request");
         self.advance(now_ms);
         self.is_calling = false;
         let sent_ms = self.unsettled_ms.take();
+        self.owes_read &= sent_ms.is_some();
         match answer {
             Answer::Written(version) => {
                 self.confirm(version, sent_ms.expect("a put was sent"), now_ms);
@@ -268,6 +301,8 @@ impl Holder {
                 // A read does not show when the entry was written, so it extends nothing.
                 if self.known == Known::Own(version) || (has_own_value && self.has_stray_write) {
                     self.known = Known::Own(version);
+                } else if self.phase == Phase::Waiting && proof == Proof::Settled {
+                    (self.known, self.obstacle) = (Known::Abandoned(version), None);
                 } else {
                     let delay_ms = expires_in_ms.unwrap_or(RECHECK_MS);
                     let recheck_at_ms = now_ms + delay_ms.clamp(self.pause_ms(), RECHECK_MS);
@@ -352,6 +387,7 @@ impl Holder {
             _ if self.unsettled_ms.is_some() => (0, Request::Resolve),
             Known::Nothing => (0, Request::Read),
             Known::Free => (0, Request::Put(Condition::Absent)),
+            Known::Abandoned(version) => (0, Request::Put(Condition::Version(version))),
             Known::Taken { .. } if self.has_hint => (self.turn_at_ms, Request::Read),
             Known::Taken { recheck_at_ms } => (recheck_at_ms.max(self.turn_at_ms), Request::Read),
             Known::Own(version) if is_released => (0, Request::Delete(version)),

@@ -390,3 +390,15 @@ async fn waiter_takes_an_expired_key_of_a_memory_store() {
     jobs.set("k", "crashed", plimsoll::entry::Ttl::from_ms(300).unwrap()).await.unwrap();
     drop(timeout(PROMPTLY, jobs.lock("k", options())).await.unwrap().unwrap());
 }
+
+#[tokio::test(start_paused = true)]
+async fn close_finishes_the_release_of_a_canceled_task() {
+    let config = config(".".as_ref(), "entries: [{name: jobs, kind: store.memory}]");
+    let engine = Plimsoll::open(config).await.unwrap();
+    let lock = engine.store("app:jobs").await.unwrap().lock("k", options()).await.unwrap();
+    let cleanup = async {
+        sleep(Duration::from_millis(100)).await;
+        lock.release().await
+    };
+    assert_eq!(tokio::join!(engine.close(), cleanup).1, Ok(()));
+}

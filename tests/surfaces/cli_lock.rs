@@ -336,3 +336,41 @@ fn script_keeps_its_lock_while_it_computes_and_releases_it_at_the_end() {
         assert!(folder.is_free(), "{options:?}");
     }
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn lock_of_a_killed_command_passes_on_only_if_its_supervisor_has_ended_the_job() {
+    for (option, kills_supervisor) in
+        [("--wait=60", false), ("--wait=60", true), ("--keep-after-crash", false)]
+    {
+        let folder = Folder::new();
+        let job = "echo $PPID $$ > ids.new; mv ids.new ids; exec sleep 600";
+        let mut holder = folder.lock(&["--ttl", "600", option], job);
+        let ids = folder.wait_for("ids");
+        let (supervisor, job) = ids.trim().split_once(' ').unwrap();
+        signal("-STOP", supervisor);
+        holder.kill().unwrap();
+        holder.wait().unwrap();
+        let meanwhile = finish(folder.lock(&["--wait", "0"], "true")).0;
+        signal(if kills_supervisor { "-KILL" } else { "-CONT" }, supervisor);
+
+        let passes_on = !kills_supervisor && option != "--keep-after-crash";
+        let next = folder.lock(
+            &["--wait", if passes_on { "60" } else { "1" }],
+            &format!("test ! -e /proc/{job} || exit 9"),
+        );
+        assert_eq!(
+            (meanwhile, finish(next).0),
+            (1, i32::from(!passes_on)),
+            "{option} {kills_supervisor}"
+        );
+    }
+}
+
+#[test]
+fn lock_on_data_names_the_mistake() {
+    let folder = Folder::new();
+    folder.run(&["set", STORE, "k", "100"]);
+    let (code, text) = finish(folder.lock(&["--wait", "0"], "true"));
+    assert!(code == 1 && text.contains("data that is not a lock"), "{text}");
+}

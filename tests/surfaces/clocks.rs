@@ -196,3 +196,16 @@ fn import_with_a_clock_that_is_ahead_skips_no_live_entry() {
         "#,
     );
 }
+
+#[test]
+fn commands_warn_until_data_from_the_future_is_repaired() {
+    let computer = Computer::new();
+    computer.run(r#"move("stepped", 86400) assert(raft:set("k", 1))"#);
+    let said = |words: &[&str]| crate::support::program::run(&computer.0, words).stderr;
+    for expected in [1, 0] {
+        for words in [&["has", "app:deployments", "k"][..], &["set", "app:deployments", "k", "v"]] {
+            assert_eq!(said(words).matches("repair-clock").count(), expected, "{words:?}");
+        }
+        said(&["repair-clock"]);
+    }
+}

@@ -39,6 +39,7 @@ mod cli_quota;
 mod cli_repl;
 mod cli_repl_terminal;
 mod cli_sandbox;
+mod cli_stores;
 mod clocks;
 mod executables;
 mod kv_application;

@@ -227,6 +227,8 @@ typedef struct plimsoll_options_t {
     size_t limit;
     // The cluster's `raft.clock_bound` in seconds, for a client whose configuration lacks it.
     double clock_bound;
+    // Whether a lock stays taken until it expires if this process crashes, because its children may work on.
+    bool keep_after_crash;
 } plimsoll_options_t;
 
 #ifdef __cplusplus
@@ -296,7 +298,7 @@ void plimsoll_close(const struct plimsoll_engine_t *engine);
 // A string has no quotes, and any other value is JSON.
 const char *plimsoll_error_detail(const struct plimsoll_error_t *error, const char *name);
 
-// Waits up to `wait` seconds for a lock; 0 means one attempt. Options: `ttl` (default: 30), `clock_bound`.
+// Waits up to `wait` seconds for a lock; 0 means one attempt. Options: `ttl` (default: 30), `clock_bound`, `keep_after_crash`.
 //
 // If someone else still holds the lock then, the error is `PLIMSOLL_ALREADY_EXISTS`. No error needs
 // to be resolved: the engine removes what the attempt may have written.

@@ -101,18 +101,21 @@ pub struct plimsoll_options_t {
     pub limit: usize,
     /// The cluster's `raft.clock_bound` in seconds, for a client whose configuration lacks it.
     pub clock_bound: f64,
+    /// Whether a lock stays taken until it expires if this process crashes, because its children may work on.
+    pub keep_after_crash: bool,
 }
 
-/// Options of the program, or NULL. They may come from a newer header.
+/// Options of the program, or NULL. They may come from an older or a newer header.
 #[repr(transparent)]
 pub struct Options(*const plimsoll_options_t);
 
 impl Options {
     /// Returns the options. Fails if one is set that is not `allowed`, because a condition that a
     /// call ignored would turn into an unconditional write.
-    pub fn read(&self, allowed: &[&str]) -> Result<&plimsoll_options_t> {
+    pub fn read(&self, allowed: &[&str]) -> Result<plimsoll_options_t> {
         const KNOWN_SIZE: usize = size_of::<plimsoll_options_t>();
-        const DEFAULT: &plimsoll_options_t = &plimsoll_options_t {
+        const FIRST_SIZE: usize = std::mem::offset_of!(plimsoll_options_t, keep_after_crash);
+        const DEFAULT: plimsoll_options_t = plimsoll_options_t {
             size: KNOWN_SIZE,
             cancel: ptr::null(),
             ttl: 0.0,
@@ -122,21 +125,23 @@ impl Options {
             after: Text(ptr::null()),
             limit: 0,
             clock_bound: 0.0,
+            keep_after_crash: false,
         };
         if self.0.is_null() {
             return Ok(DEFAULT);
         }
         // SAFETY: options of every version start with their size.
         let size = unsafe { self.0.cast::<usize>().read() };
-        if !(KNOWN_SIZE..=16 * KNOWN_SIZE).contains(&size) {
+        if !(FIRST_SIZE..=16 * KNOWN_SIZE).contains(&size) {
             return Err(Error::invalid(format!(
                 "options.size is {size}; set it to sizeof(plimsoll_options_t)"
             )));
         }
         // SAFETY: the options have `size` bytes.
-        let (options, newer) = unsafe {
-            (&*self.0, slice::from_raw_parts(self.0.add(1).cast::<u8>(), size - KNOWN_SIZE))
-        };
+        let given = unsafe { slice::from_raw_parts(self.0.cast::<u8>(), size) };
+        let ((known, newer), mut options) = (given.split_at(size.min(KNOWN_SIZE)), DEFAULT);
+        // SAFETY: the options of an older header are the first members of these.
+        unsafe { ptr::copy_nonoverlapping(known.as_ptr(), (&raw mut options).cast(), known.len()) };
         if newer.iter().any(|byte| *byte != 0) {
             return Err(Error::invalid("an option is newer than this libplimsoll; update it"));
         }
@@ -149,6 +154,7 @@ impl Options {
             ("after", !options.after.0.is_null()),
             ("limit", options.limit != 0),
             ("clock_bound", options.clock_bound != 0.0),
+            ("keep_after_crash", options.keep_after_crash),
         ];
         match members.iter().find(|(name, is_set)| *is_set && !allowed.contains(name)) {
             Some((name, _)) => Err(Error::invalid(format!("this call takes no option {name}"))),

@@ -16,7 +16,7 @@ use crate::store::plimsoll_store_t;
 /// Lock that renews itself until it is released or freed.
 pub struct plimsoll_lock_t(Owned<Arc<Lock>>, Threads);
 
-/// Waits up to `wait` seconds for a lock; 0 means one attempt. Options: `ttl` (default: 30), `clock_bound`.
+/// Waits up to `wait` seconds for a lock; 0 means one attempt. Options: `ttl` (default: 30), `clock_bound`, `keep_after_crash`.
 ///
 /// If someone else still holds the lock then, the error is `PLIMSOLL_ALREADY_EXISTS`. No error needs
 /// to be resolved: the engine removes what the attempt may have written.
@@ -31,8 +31,10 @@ pub extern "C" fn plimsoll_lock(
     Call::Write.guard(|call| {
         let slot = Slot::required(lock)?;
         let (store, key) = (&required("store", store)?.0, key.required("key")?.to_owned());
-        let options = options.read(&["ttl", "clock_bound"])?;
-        let mut for_lock = LockOptions::default().wait(duration("wait", wait)?);
+        let options = options.read(&["ttl", "clock_bound", "keep_after_crash"])?;
+        let mut for_lock = LockOptions::default()
+            .wait(duration("wait", wait)?)
+            .keep_after_crash(options.keep_after_crash);
         if options.ttl != 0.0 {
             for_lock = for_lock.ttl(duration("ttl", options.ttl)?);
         }

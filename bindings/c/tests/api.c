@@ -102,6 +102,10 @@ static void option_that_a_call_would_ignore_is_invalid(void) {
     OK(plimsoll_set(store, "k", "1", &newer.known));
     newer.later = 1;
     WRITES_NOTHING(plimsoll_set(store, "k", "1", &newer.known), INVALID, "newer");
+    plimsoll_options_t older = {.size = sizeof older, .keep_after_crash = true};
+    WRITES_NOTHING(plimsoll_set(store, "k", "1", &older), INVALID, "keep_after_crash");
+    older.size = offsetof(plimsoll_options_t, keep_after_crash);
+    OK(plimsoll_set(store, "k", "1", &older));
 
     const plimsoll_operation_t wrong[] = {
         {.op = 0, .key = "k"},

@@ -74,7 +74,10 @@ impl Subscriber for ToHooks {
         if event.metadata().fields().field("unconfirmed_writes").is_some() {
             _ = writeln!(std::io::stderr(), "{line}");
         }
-        report(*event.metadata().level() == Level::ERROR, &line);
+        let has_hook = report(*event.metadata().level() == Level::ERROR, &line);
+        if !has_hook && event.metadata().target() == "plimsoll::call" {
+            _ = writeln!(std::io::stderr(), "warning: {line}");
+        }
     }
 
     // No span is enabled.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use plimsoll::entry::{Change, Shapes, Version};
-use plimsoll::error::Result;
+use plimsoll::error::{Error, Result};
 use plimsoll::store::Watch;
 use tokio::sync::{Mutex, watch};
 
@@ -48,6 +48,12 @@ impl SharedWatch {
             (_, position) => self.0.state.send_modify(|state| state.position = position),
         }
         Ok(result?.map(|change| (change, watch.shapes())))
+    }
+
+    /// Returns the error for a wait that the caller's own timer has ended.
+    #[must_use]
+    pub fn timeout_error(&self, limit: Duration) -> Error {
+        Watch::timeout_error(limit, self.0.watch.try_lock().ok().and_then(|it| it.obstacle()))
     }
 
     /// Returns the version after which a new watch can continue this one, also after its end.

@@ -65,6 +65,7 @@ function onWarning(listener) {
   check.callable("the listener", listener);
   if (!listeners) {
     addon.subscribe(threadId, (_, isError, line) => {
+      if (!listeners?.size && String(line).startsWith("plimsoll::call:")) process.emitWarning(String(line), "PlimsollWarning");
       listeners?.forEach((each) => queueMicrotask(() => each({ level: isError ? "error" : "warn", message: String(line) })));
     });
   }

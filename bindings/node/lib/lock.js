@@ -36,7 +36,8 @@ class Lock {
   async release() {
     this.#wasReleased = true;
     try {
-      // An engine that is closing takes no more calls, and ends its locks itself.
+      // An engine that is closing takes no more calls, but finishes the releases that have started.
+      this.#lock.startRelease();
       await (this.#closing() ?? call((id) => this.#lock.release(id)));
     } finally {
       await keepAlive(this.#ended);

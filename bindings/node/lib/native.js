@@ -29,7 +29,7 @@
  * @property {(id: number, endId: number, key: string, times: object) => Wait} lock
  *
  * @typedef {{ next(id: number): Wait, position(): string | null, close(): void }} Watch
- * @typedef {{ token(): number, isHeld(): boolean, release(id: number): void }} Lock
+ * @typedef {{ token(): number, isHeld(): boolean, startRelease(): void, release(id: number): void }} Lock
  * @typedef {{ read(id: number): Wait, write(id: number, payload: string, stored?: string): void, end(): void }} Update
  *
  * @typedef {{ VALUE_BYTES_MAX: number, VALUE_DEPTH_MAX: number, IGNORED_CONFIG: string }} Constants

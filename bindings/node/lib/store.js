@@ -22,7 +22,13 @@ const toPayload = (_, value) => encode(value);
 const UPDATE_OPTIONS = { ...INCREMENT_OPTIONS, default: toPayload };
 const LIST_OPTIONS = { prefix: check.text, after: check.text, limit: check.count };
 const WATCH_OPTIONS = { prefix: check.text, after: check.text, signal: check.signal };
-const LOCK_OPTIONS = { ttl: check.seconds, wait: check.seconds, clockBound: check.seconds, signal: check.signal };
+const LOCK_OPTIONS = {
+  ttl: check.seconds,
+  wait: check.seconds,
+  clockBound: check.seconds,
+  keepAfterCrash: check.flag,
+  signal: check.signal,
+};
 
 /** @typedef {(answer: any) => any} ToResult Converts the answer to a write into the result of its method. */
 

@@ -262,7 +262,8 @@ impl Store {
         let (link, store) = (Arc::clone(&self.link), self.handle.clone());
         let end = self.link.lock_end(end_id);
         self.link.call(id).wait(async move {
-            let mut options = LockOptions::default();
+            let mut options =
+                LockOptions::default().keep_after_crash(times.keep_after_crash == Some(true));
             if let Some(seconds) = times.ttl {
                 options = options.ttl(duration("ttl", seconds)?);
             }
@@ -345,6 +346,8 @@ pub struct LockTimes {
     pub wait: Option<f64>,
     /// The cluster's `raft.clock_bound`.
     pub clock_bound: Option<f64>,
+    /// Whether the lock has to expire if the process ends without a release.
+    pub keep_after_crash: Option<bool>,
 }
 
 /// Watch of a store.
@@ -401,6 +404,12 @@ impl Lock {
     #[napi(catch_unwind)]
     pub fn is_held(&self) -> bool {
         self.lock.is_held()
+    }
+
+    /// Releases the lock without an answer.
+    #[napi(catch_unwind)]
+    pub fn start_release(&self) {
+        self.lock.start_release();
     }
 
     /// Answers when the entry of the lock is deleted.

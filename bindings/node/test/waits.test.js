@@ -1,11 +1,13 @@
 "use strict";
 
 const assert = require("node:assert/strict");
+const { spawnSync } = require("node:child_process");
 const { getEventListeners, once } = require("node:events");
 const { stat } = require("node:fs/promises");
 const { test } = require("node:test");
 const { setImmediate } = require("node:timers/promises");
-const { openStore } = require("./support.js");
+const { open } = require("plimsoll-kv");
+const { newFolder, openStore } = require("./support.js");
 
 const keyOf = (next) => next.value.events[0].key;
 
@@ -152,4 +154,21 @@ test("many waits leave the thread pool free", async (t) => {
   const waits = watches.flatMap((watch) => [watch.next(), store.lock("k").then((lock) => lock.release())]);
   assert.ok((await stat(".")).isDirectory());
   await Promise.all([first.release(), store.set("done", true), ...waits]);
+});
+
+test("close finishes a release that starts just after it", async (t) => {
+  const { engine, store } = await openStore(t, "app:deployments");
+  const lock = await store.lock("job", { keepAfterCrash: true });
+  await Promise.all([engine.close(), lock.release()]);
+  const again = await open();
+  t.after(() => again.close());
+  assert.equal(await (await again.store("app:deployments")).has("job"), false);
+});
+
+test("a lock on a key with data warns without a listener", () => {
+  const source = `const store = await (await (await import("plimsoll-kv")).open()).store("app:cache");
+    await store.set("k", 1);
+    await store.lock("k", { wait: 2 }).catch(() => {});`;
+  const { stderr } = spawnSync(process.execPath, ["--input-type=module", "-e", source], { cwd: newFolder(), encoding: "utf8" });
+  assert.equal(stderr.match(/data that is not a lock/g)?.length, 1, stderr);
 });

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use plimsoll::entry::{Change, Shapes};
-use plimsoll::error::{Error, Result};
+use plimsoll::error::Result;
 use plimsoll::store::{self, explorer::Explorer};
 use plimsoll_bindings::{Owned, SharedWatch, Source, WriteOrder, duration};
 use pyo3::IntoPyObjectExt;
@@ -130,7 +130,7 @@ impl Watch {
         let (limit, clock) = (time_limit(timeout)?, driver(py).map(|it| it.1));
         let ready = |this: Arc<Lookahead>| async move {
             let filled = within(limit, clock, this.fill()).await;
-            filled.ok_or_else(|| Error::timeout(format!("nothing changed within {limit:?}")))
+            filled.ok_or_else(|| this.watch.timeout_error(limit))
         };
         Call::new(&self.0, ready, plain)
     }

@@ -222,8 +222,9 @@ impl Store {
         ttl: Option<Seconds>,
         wait: Option<Seconds>,
         clock_bound: Option<Seconds>,
+        keep_after_crash: bool,
     ) -> PyResult<Call> {
-        let mut options = LockOptions::default();
+        let mut options = LockOptions::default().keep_after_crash(keep_after_crash);
         if let Some(Seconds(seconds)) = ttl {
             options = options.ttl(unwritten(duration("ttl", seconds))?);
         }

@@ -7,7 +7,7 @@
 //! time, which also covers a partition and a client that pauses. A write times out, and takes effect
 //! before or after that. A client may fail to resolve it. The store's clock jumps ahead by the clock
 //! bound, as after an election. A watch reports a change at any time or never, and a client releases
-//! the lock at any time.
+//! the lock at any time. A client dies with a write in flight, and the other one learns of both.
 //!
 //! # Left out
 //! - Clocks that run at different rates, and elections that end with `clock unresolved`.
@@ -20,7 +20,7 @@ mod state;
 use std::str::FromStr;
 
 use plimsoll::entry::{Condition, Version};
-use plimsoll::lock::{Answer, End, Phase, Request};
+use plimsoll::lock::{Answer, End, Phase, Proof, Request};
 use stateright::{Model, Property};
 
 use crate::engine_bug::EngineBug;
@@ -30,7 +30,7 @@ use crate::group::{
 };
 use crate::search::RunMode;
 use crate::trace_format::step_line;
-use state::Client;
+use state::{Client, TTL};
 pub use state::{Event, State};
 
 /// Limits for the events of a run.
@@ -50,13 +50,15 @@ pub struct Bounds {
     hints: u8,
     /// Releases of the lock.
     releases: u8,
+    /// Deaths of the first client; at most one happens.
+    deaths: u8,
 }
 
 impl FromStr for Bounds {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let names = "ticks, calls, jumps, faults, forgotten, hints or releases";
+        let names = "ticks, calls, jumps, faults, forgotten, hints, releases or deaths";
         let mut bounds = NONE;
         parse_bounds(text, names, &mut bounds, |bounds, name| {
             Some(match name {
@@ -67,6 +69,7 @@ impl FromStr for Bounds {
                 "forgotten" => &mut bounds.forgotten,
                 "hints" => &mut bounds.hints,
                 "releases" => &mut bounds.releases,
+                "deaths" => &mut bounds.deaths,
                 _ => return None,
             })
         })?;
@@ -74,18 +77,29 @@ impl FromStr for Bounds {
     }
 }
 
-const NONE: Bounds =
-    Bounds { ticks: 0, calls: 0, jumps: 0, faults: 0, forgotten: 0, hints: 0, releases: 0 };
+const NONE: Bounds = Bounds {
+    ticks: 0,
+    calls: 0,
+    jumps: 0,
+    faults: 0,
+    forgotten: 0,
+    hints: 0,
+    releases: 0,
+    deaths: 0,
+};
 const EXPIRY: Bounds = Bounds { ticks: 4, calls: 3, jumps: 1, faults: 1, ..NONE };
 const RELEASE: Bounds =
     Bounds { ticks: 1, calls: 5, faults: 1, forgotten: 1, hints: 1, releases: 1, ..NONE };
+const DEATH: Bounds = Bounds { deaths: 1, ..RELEASE };
 
 const LOCK: &str = "lock";
 const LOCK_RELEASE: &str = "lock-release";
+const LOCK_DEATH: &str = "lock-death";
 
 const EXCLUSIVE: &str = "exclusive";
 const FENCED: &str = "fenced";
 const TIDY: &str = "tidy";
+const SETTLED: &str = "settled";
 
 /// A model of two clients that run Plimsoll's real lock.
 #[derive(Clone, Debug)]
@@ -116,7 +130,7 @@ impl Model for LockModel {
 
     fn actions(&self, _: &State, events: &mut Vec<Event>) {
         use Event::{Deliver, Execute, ExecuteStray, Fail, Forget, Hint, Release, Start, TimeOut};
-        events.extend([Event::Tick, Event::Jump]);
+        events.extend([Event::Tick, Event::Jump, Event::Die, Event::Settle]);
         for event in [Start, Execute, ExecuteStray, Deliver, TimeOut, Fail, Forget, Hint, Release] {
             events.extend([event(0), event(1)]);
         }
@@ -133,6 +147,11 @@ impl Model for LockModel {
                 model.holds(|| state.token(0).and(state.token(1)).is_none())
             }),
             (FENCED, |model, state| model.holds(|| !state.has_wrong_token)),
+            (SETTLED, |model, state| {
+                model.holds(|| {
+                    state.proof != Proof::Ended || state.token(1).is_none() || state.now >= TTL
+                })
+            }),
             (TIDY, |model, state| {
                 let is_cleaned_up = |it: Client| {
                     !it.has_forgotten_write && it.holder.is_some_and(|it| it.is_cleaned_up())
@@ -144,13 +163,19 @@ impl Model for LockModel {
         ];
 
         // The first field is true if the bounds ask for the situation.
-        let Bounds { ticks, forgotten, releases, .. } = self.bounds;
+        let Bounds { ticks, forgotten, releases, deaths, .. } = self.bounds;
         let situations: [(_, _, Check); _] = [
             (ticks > 3, "a client gets the lock after it has expired for the other", |_, state| {
                 is_taken_over(state, End::Expired)
             }),
             (releases > 0, "a client gets the lock after the other's release", |_, state| {
                 is_taken_over(state, End::Released)
+            }),
+            (deaths > 0, "a client gets the lock of a dead one at once", |model, state| {
+                let is_unreleased = state.left.releases == model.bounds.releases;
+                is_unreleased
+                    && state.now == 0
+                    && state.clients[0].token.and(state.token(1)).is_some()
             }),
             (forgotten > 0, "a client gets the lock through a forgotten write", |_, state| {
                 state.clients[0].has_forgotten_write && state.token(0) > Some(1)
@@ -191,6 +216,12 @@ impl ModelGroup for LockModel {
             standard: SearchScope { bounds: RELEASE, unique_states: 65_478 },
             deep: SearchScope { bounds: Bounds { ticks: 2, ..RELEASE }, unique_states: 703_487 },
         },
+        NamedModel {
+            name: LOCK_DEATH,
+            about: "the same; a client dies, and the other one can prove that",
+            standard: SearchScope { bounds: DEATH, unique_states: 1 },
+            deep: SearchScope { bounds: Bounds { ticks: 2, ..DEATH }, unique_states: 2 },
+        },
     ];
 
     const INVARIANTS: &'static [Invariant] = &[
@@ -202,6 +233,10 @@ impl ModelGroup for LockModel {
         Invariant {
             name: TIDY,
             meaning: "a client that has resolved its writes and cleaned up has no entry",
+        },
+        Invariant {
+            name: SETTLED,
+            meaning: "before its expiry, the lock of a dead client passes on only after that client's last write",
         },
     ];
 
@@ -215,6 +250,9 @@ impl ModelGroup for LockModel {
         EngineBug("late-renewal-revives-a-lost-lock").violates(FENCED, LOCK, EXPIRY, 8),
         EngineBug("unknown-lock-write-counts-as-failed").violates(TIDY, LOCK_RELEASE, RELEASE, 4),
         EngineBug("release-ignores-a-write-in-flight").violates(TIDY, LOCK_RELEASE, RELEASE, 3),
+        EngineBug("lock-is-inherited-without-proof").violates(EXCLUSIVE, LOCK_DEATH, DEATH, 10),
+        EngineBug("lock-is-inherited-before-the-last-write")
+            .violates(SETTLED, LOCK_DEATH, DEATH, 11),
     ];
 
     fn for_search(bug: Option<EngineBug>, bounds: Bounds) -> Self {
@@ -275,13 +313,15 @@ fn describe_event(event: Event, after: &State) -> String {
         Event::Forget(index) => format!("c{index} can't resolve its write"),
         Event::Hint(index) => format!("the watch of c{index} reports a change"),
         Event::Release(index) => format!("c{index} releases"),
+        Event::Die => "c0 dies".to_owned(),
+        Event::Settle => "the store executes the last write of c0".to_owned(),
     }
 }
 
 const fn describe_request(request: Request) -> &'static str {
     match request {
         Request::Put(Condition::Absent) => "a put if absent",
-        Request::Put(_) => "a renewal",
+        Request::Put(_) => "a put on its known version",
         Request::Delete(_) => "a delete",
         Request::Resolve => "its write again",
         Request::Read => "a read",

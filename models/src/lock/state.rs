@@ -4,14 +4,14 @@ use plimsoll::clock::UnixMillis;
 use plimsoll::entry::{Key, Ttl};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{Action, Command, CommandResult, QualifiedKey, Write, WriteResult};
-use plimsoll::lock::{Answer, Hint, Holder, Phase, Request, entry_ttl_ms};
+use plimsoll::lock::{Answer, Hint, Holder, Phase, Proof, Request, entry_ttl_ms};
 use plimsoll::value::Encoded;
 
 use super::Bounds;
 use crate::integer_store::IntegerStore;
 
 /// Time to live of the lock, in ticks. A holder renews it after one.
-const TTL: u64 = 3;
+pub(super) const TTL: u64 = 3;
 /// Number of ticks by which a new leader's clock can be ahead.
 const CLOCK_BOUND: u64 = 1;
 const KEY: &str = "lock";
@@ -29,6 +29,8 @@ pub struct State {
     pub(super) clients: [Client; 2],
     /// True once a client has had a wrong token, or its lock has come back.
     pub(super) has_wrong_token: bool,
+    /// What the second client can prove about the first. A holder dies with a write of its work in flight.
+    pub(super) proof: Proof,
 }
 
 /// A program that takes the lock once.
@@ -82,12 +84,24 @@ pub enum Event {
     Hint(usize),
     /// The client releases the lock, or stops waiting.
     Release(usize),
+    /// The process of the first client ends.
+    Die,
+    /// The store executes the last write of that process's work.
+    Settle,
 }
 
 impl State {
     pub(super) fn new(left: Bounds) -> Self {
         let (store, clients) = (IntegerStore::default(), [Client::default(); 2]);
-        Self { left, now: 0, store_lead: 0, store, clients, has_wrong_token: false }
+        Self {
+            left,
+            now: 0,
+            store_lead: 0,
+            store,
+            clients,
+            has_wrong_token: false,
+            proof: Proof::None,
+        }
     }
 
     /// Returns the state after an event, or None if the event can't happen.
@@ -114,8 +128,9 @@ impl State {
             }
             // The clients are alike, so the first one starts first.
             Event::Start(index) => {
-                (self.clients.iter().position(|it| it.holder.is_none()) == Some(index))
-                    .then_some(())?;
+                (self.clients.iter().position(|it| it.calls == 0 && it.holder.is_none())
+                    == Some(index))
+                .then_some(())?;
                 let holder = Holder::new(TTL, entry_ttl_ms(TTL, CLOCK_BOUND), u64::MAX);
                 self.clients[index].holder = Some(holder);
             }
@@ -131,7 +146,9 @@ impl State {
                 let Flight::ToClient(answer) = self.clients[index].flight.take()? else {
                     return None;
                 };
-                self.clients[index].answer(self.now, answer)?;
+                let client = &mut self.clients[index];
+                client.awaited.take()?;
+                client.holder.as_mut()?.answer_with_proof(self.now, answer, self.proof);
             }
             Event::TimeOut(index) => {
                 spend(&mut self.left.faults)?;
@@ -162,11 +179,20 @@ impl State {
                 spend(&mut self.left.releases)?;
                 self.clients[index].holder.as_mut()?.release(self.now);
             }
+            Event::Die => self.kill_first_client()?,
+            Event::Settle => (self.proof == Proof::Ended).then(|| self.proof = Proof::Settled)?,
         }
         if matches!(event, Event::Tick | Event::Jump) {
             self.apply_to_store(Action::Advance);
         }
         Some(())
+    }
+
+    /// Its request stays in flight, even beyond the point at which a real store has settled it.
+    fn kill_first_client(&mut self) -> Option<()> {
+        self.left.deaths = self.left.deaths.checked_sub(1)?;
+        self.proof = if self.token(0).is_some() { Proof::Ended } else { Proof::Settled };
+        self.clients[0].holder.take().map(drop)
     }
 
     fn send_request(&mut self, index: usize) {

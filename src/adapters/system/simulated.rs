@@ -17,6 +17,14 @@ use tokio::sync::mpsc::UnboundedReceiver;
 /// The computer of the simulated process that calls.
 pub trait System {
     fn process_id(&self) -> u32;
+    /// Returns true if a process has ended since the last boot.
+    fn has_ended(&self, _process_id: i32) -> bool {
+        false
+    }
+    /// Returns the id of the process that has opened a connection to a socket.
+    fn client_of(&self, _stream: &TcpStream) -> i32 {
+        -1
+    }
     /// Returns the time that the computer has slept. Timers don't count it.
     fn slept(&self) -> Duration;
     /// Returns how far the wall clock is ahead of that of the runtime.

@@ -223,7 +223,8 @@ async fn dial(
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no response within {} ms", timeout.as_millis()),
         };
-        last_error = format!("{ip_address}: {why}");
+        let is_literal = address.parse() == Ok(ip_address);
+        last_error = if is_literal { why } else { format!("{ip_address}: {why}") };
     }
     Err(TransportError::Unreachable { address: address.to_owned(), why: last_error })
 }

@@ -28,7 +28,7 @@ const SLOW_AFTER: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct FrameReceiver<R = ReadHalf<TcpStream>> {
     /// Mark of the socket. It comes first, so that it is dropped while the socket is open.
-    pub(super) mark: Option<Mark>,
+    pub(crate) mark: Option<Mark>,
     reader: R,
     decryptor: Decryptor,
     /// Newest format version that both sides of the connection know.

@@ -334,7 +334,7 @@ pub(super) fn bytes(name: &str, value: &LuaValue) -> Result<Vec<u8>> {
     }
 }
 
-fn boolean(name: &str, value: &LuaValue) -> Result<bool> {
+pub(super) fn boolean(name: &str, value: &LuaValue) -> Result<bool> {
     match value {
         LuaValue::Boolean(boolean) => Ok(*boolean),
         other => Err(wrong_type(name, "a boolean", other)),

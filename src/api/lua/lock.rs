@@ -116,6 +116,10 @@ pub(super) fn acquire(
             "ttl" => LockOptions::ttl,
             "wait" => LockOptions::wait,
             "clock_bound" => LockOptions::clock_bound,
+            "keep_after_crash" => {
+                options = options.clone().keep_after_crash(args::boolean(name, value)?);
+                return Ok(OptionName::Known);
+            }
             _ => return Ok(OptionName::Unknown),
         };
         options = set(options.clone(), args::seconds(name, value)?);

@@ -52,14 +52,17 @@ impl Stream {
         self.0.is_closed.send_replace(true);
     }
 
-    /// Waits for the next change, until the watch is closed or `timeout` yields its error.
-    async fn next(&self, timeout: HostFuture<Error>) -> Result<Option<Change>> {
+    /// Waits for the next change, until the watch is closed or `timeout` yields its length.
+    async fn next(&self, timeout: HostFuture<Duration>) -> Result<Option<Change>> {
         let mut is_closed = self.0.is_closed.subscribe();
         tokio::select! {
             biased;
             _ = is_closed.wait_for(|is_closed| *is_closed) => Ok(None),
             next = self.next_change() => next,
-            error = timeout => Err(error),
+            limit = timeout => {
+                let obstacle = self.0.changes.try_lock().ok().and_then(|it| it.watch.obstacle());
+                Err(Watch::timeout_error(limit, obstacle))
+            }
         }
     }
 
@@ -153,13 +156,13 @@ fn next(lua: &Lua, (this, timeout): (SelfArgument<Stream>, LuaValue)) -> CallRes
     )
 }
 
-/// Returns a future that yields an error after `limit`, or never if there is no limit.
-fn start_timeout(lua: &Lua, home: &Home, limit: Option<Duration>) -> Result<HostFuture<Error>> {
+/// Returns a future that yields `limit` after that time, or never if there is no limit.
+fn start_timeout(lua: &Lua, home: &Home, limit: Option<Duration>) -> Result<HostFuture<Duration>> {
     let Some(limit) = limit else { return Ok(Box::pin(pending())) };
     let timer = home.start_timer(lua, limit)?;
     Ok(Box::pin(async move {
         timer.await;
-        Watch::timeout_error(limit)
+        limit
     }))
 }
 

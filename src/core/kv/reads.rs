@@ -121,6 +121,16 @@ impl StateMachine {
         entries.map(move |it| (it.key_text(), it.is_live(now).then_some(it)))
     }
 
+    /// Returns the qualified keys of the unexpired entries, in order.
+    #[cfg(feature = "node")]
+    pub(crate) fn keys_from<'a>(
+        &'a self,
+        start: std::ops::Bound<KeyRef<'a>>,
+        now: UnixMillis,
+    ) -> impl Iterator<Item = &'a str> {
+        self.entries.range(start).filter(move |it| it.is_live(now)).map(Packed::key_text)
+    }
+
     /// Returns the changes after a revision, oldest first.
     ///
     /// Returns None if some of them are no longer in memory. A watcher then has to read all entries.

@@ -202,7 +202,12 @@ impl ConnectAttempts {
 
     /// Describes why the client's latest attempts to connect failed, as `address: error; ...`.
     pub fn describe_failures(&self) -> String {
-        let failures = self.failures.iter().map(|(address, error)| format!("{address}: {error}"));
+        let failures = self.failures.iter().map(|(address, error)| match error {
+            TransportError::Unreachable { why, .. } => {
+                format!("{address}: {why} (is the node running?)")
+            }
+            _ => format!("{address}: {error}"),
+        });
         failures.collect::<Vec<_>>().join("; ")
     }
 }

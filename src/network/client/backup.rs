@@ -189,9 +189,7 @@ async fn connect_to_any(client: &Client, deadline: Instant) -> Result<Connection
         }
     }
 
-    let addresses = options.addresses.join(", ");
-    let failures = attempts.describe_failures();
-    Err(Error::unavailable(format!("no connection to {addresses} in time: {failures}")))
+    Err(Error::unavailable(options.unreachable_message(&attempts.describe_failures())))
 }
 
 /// Returns the error for a connection that the node closed in the middle of a backup.

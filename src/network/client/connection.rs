@@ -38,7 +38,7 @@ use crate::core::types::limits::{CLIENT_WATCH_BYTES_MAX, crossed, exceeds, reach
 use crate::core::types::value::Value;
 use crate::network::protocol::{
     ClientFrame, ClientRequest, ClientResponse, GOODBYE_ID, LAG_ID, NodeFrame, Phase, RECEIVING_ID,
-    RESTORED_ID, TIMING_ID, time_left,
+    RESTORED_ID, StoresQuery, TIMING_ID, time_left,
 };
 
 /// Maximum size of the requests that wait in the buffer of a connection, in bytes.
@@ -387,6 +387,10 @@ impl ConnectionTask {
         {
             // The request may have been canceled, or may have timed out.
             let Some(pending) = self.pending.get(id) else { continue };
+            if let Some(response) = pending.request.response_of_older_node(self.format) {
+                self.pending.remove(id).expect("it is pending").complete(response);
+                continue;
+            }
             let timeout_ms = time_left(pending.deadline).as_millis() as u64;
             let request = pending.request.clone();
             let request = request.in_format(self.format);
@@ -405,8 +409,12 @@ impl ConnectionTask {
     fn mark_as_sent(&mut self, id: u64) {
         let Some(pending) = self.pending.get_mut(id) else { return };
         pending.times_sent += 1;
-        let needs_leader =
-            !matches!(pending.request, ClientRequest::Replica(..) | ClientRequest::Status);
+        let needs_leader = !matches!(
+            pending.request,
+            ClientRequest::Replica(..)
+                | ClientRequest::Status
+                | ClientRequest::Stores(StoresQuery::Named(_))
+        );
         if needs_leader && self.node_count > 1 {
             pending.asked_at = Some(Instant::now());
             self.search.handle_request();
@@ -548,7 +556,7 @@ impl ConnectionTask {
             let was_sent = self.pending.get(id).is_some_and(|pending| pending.was_sent());
             let found_no_node = !was_sent && !self.is_connected;
             let reason = if found_no_node {
-                FailureReason::NoNode(self.unreachable_message())
+                FailureReason::NoNode(self.dialer.options.unreachable_message(&self.connect_errors))
             } else {
                 FailureReason::Timeout
             };
@@ -563,14 +571,6 @@ impl ConnectionTask {
             }
         }
         verdict
-    }
-
-    fn unreachable_message(&self) -> String {
-        let addresses = self.dialer.options.addresses.join(", ");
-        if self.connect_errors.is_empty() {
-            return format!("no connection to {addresses} in time");
-        }
-        format!("no connection to {addresses} in time: {}", self.connect_errors)
     }
 
     /// Fails a pending request. If it was already sent, the caller learns that it may have been executed.

@@ -448,7 +448,7 @@ impl Client {
     }
 
     /// Sends a read-only request and waits for the response.
-    async fn read_only_request(
+    pub(super) async fn read_only_request(
         &self,
         request: ClientRequest,
         timeout: Duration,
@@ -556,6 +556,14 @@ impl Drop for CancelOnDrop {
 }
 
 impl ClientOptions {
+    /// Each of the `failures` names its address.
+    fn unreachable_message(&self, failures: &str) -> String {
+        match failures {
+            "" => format!("no connection to {} in time", self.addresses.join(", ")),
+            _ => format!("no connection to {failures}"),
+        }
+    }
+
     /// Connects to a node, in the newest format version that the node knows.
     async fn connect(&self, names: &Names, address: &str) -> Result<Connection, TransportError> {
         let greeting = Greeting {
@@ -590,7 +598,7 @@ fn failed_read_error(failure: &Failure) -> Error {
 }
 
 /// Converts an unexpected response to an error: the node's error if it sent one, or an internal error.
-fn response_to_error(response: ClientResponse) -> Error {
+pub(super) fn response_to_error(response: ClientResponse) -> Error {
     match response {
         ClientResponse::Error(error) => error,
         _ => Error::internal("the node sent a response to another kind of request"),

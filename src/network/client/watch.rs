@@ -17,6 +17,7 @@ use super::{
     CancelOnDrop, Client, TASK_ENDED, deadline_after, failed_read_error, response_to_error,
 };
 use crate::core::kv::RevisionChange;
+use crate::core::raft::{Failure, FailureReason};
 use crate::core::types::entry::Version;
 use crate::core::types::error::{Error, Result};
 use crate::core::types::keyspace::Keyspace;
@@ -47,6 +48,8 @@ pub struct ClientWatch {
     next_restart_at: Instant,
     /// Error that has ended the watch. All later calls return it.
     error: Option<Error>,
+    /// While no node serves the watch: why no node has accepted a connection, or else empty.
+    interruption: Option<String>,
 }
 
 impl ClientWatch {
@@ -78,6 +81,7 @@ impl ClientWatch {
             stream: Some(stream),
             next_restart_at: Instant::now(),
             error: None,
+            interruption: None,
         })
     }
 
@@ -124,6 +128,16 @@ impl ClientWatch {
         }
     }
 
+    /// Returns why the watch receives no changes, if it is interrupted.
+    #[cfg(feature = "store")]
+    pub(crate) fn obstacle(&self) -> Option<String> {
+        let addresses = &self.client.shared.dialer.options.addresses;
+        self.interruption.as_deref().map(|why| match why {
+            "" => format!("no connection to a node with a leader at {}", addresses.join(", ")),
+            _ => why.to_owned(),
+        })
+    }
+
     /// Ends the watch for good, and returns the error that the caller receives from now on.
     fn end_with_error(&mut self, error: Error) -> Error {
         // Add the version up to which we've delivered all changes, so the caller knows what it has.
@@ -141,7 +155,16 @@ impl ClientWatch {
                 self.restart();
                 continue;
             };
-            match stream.next().await {
+            let response = stream.next().await;
+            self.interruption = match &response {
+                Some(ClientResponse::Failed(Failure {
+                    reason: FailureReason::NoNode(why),
+                    ..
+                })) => Some(why.clone()),
+                Some(ClientResponse::Failed(_)) | None => Some(String::new()),
+                Some(_) => None,
+            };
+            match response {
                 Some(response) => return response,
                 // The connection broke, or the watch has read too slowly.
                 None => self.stream = None,

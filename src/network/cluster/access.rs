@@ -8,6 +8,11 @@ use crate::core::types::entry::Version;
 use crate::core::types::error::Result;
 use crate::network::client::{Client, WriteResponse};
 use crate::network::node::NodeHandle;
+#[cfg(feature = "store")]
+use crate::network::{
+    client::response_to_error,
+    protocol::{ClientRequest, ClientResponse, StoreRow, StoresQuery},
+};
 
 /// Access to a cluster, through a node in this process or over the network.
 #[derive(Clone, Debug)]
@@ -71,6 +76,44 @@ impl ClusterAccess {
         match self {
             Self::Node(_) => Ok(self.record(key, timeout).await?.is_some()),
             Self::Client(client) => client.has(key, timeout).await,
+        }
+    }
+}
+
+#[cfg(feature = "store")]
+impl ClusterAccess {
+    /// Returns by how many milliseconds log time is behind the wall clock.
+    pub(crate) fn lag_ms(&self) -> i64 {
+        match self {
+            Self::Node(node) => node.lag_ms(),
+            Self::Client(client) => client.lag_ms(),
+        }
+    }
+
+    /// See `NodeHandle::settle`. A node of an older release returns false.
+    pub(crate) async fn settle(&self, timeout: Duration) -> Result<bool> {
+        match self {
+            Self::Node(node) => node.settle(timeout).await.map_err(|failure| failure.to_error()),
+            Self::Client(client) => {
+                Ok(client.read_only_request(ClientRequest::Settle, timeout).await?
+                    == ClientResponse::Has(true))
+            }
+        }
+    }
+
+    pub(crate) async fn stores(
+        &self,
+        query: StoresQuery,
+        timeout: Duration,
+    ) -> Result<Vec<StoreRow>> {
+        match self {
+            Self::Node(node) => node.stores(query, timeout).await,
+            Self::Client(client) => {
+                match client.read_only_request(ClientRequest::Stores(query), timeout).await? {
+                    ClientResponse::Stores(rows) => Ok(rows),
+                    response => Err(response_to_error(response)),
+                }
+            }
         }
     }
 }

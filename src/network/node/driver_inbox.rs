@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::membership::{JoinRejection, JoinRequest};
 use crate::core::raft::sole_member::OtherCluster;
 use crate::core::raft::{
-    BootstrapStatus, Envelope, Failure, FailureReason, Hello, RaftId, Request, Success,
+    BootstrapStatus, Envelope, Failure, FailureReason, Hello, RaftId, Request, RequestId, Success,
 };
 use crate::core::types::error::Outcome;
 use crate::network::protocol::{NodeStatus, Phase};
@@ -44,6 +44,8 @@ pub(super) enum Input {
     Request(PendingRequest),
     /// Request for the status and the metrics of the node.
     Status(oneshot::Sender<DetailedStatus>),
+    /// Request for the range of ids in which requests still lack their result. None if the node has peers.
+    OpenRequests(oneshot::Sender<Option<std::ops::Range<RequestId>>>),
     /// The background task that runs the CRDT replicas has failed. Contains the error message.
     ReplicasFailed(String),
     /// The node is about to stop. The driver drops the sender once the cluster no longer needs it as leader.

@@ -11,14 +11,15 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use crate::core::kv::{Command, StateMachine};
-use crate::core::raft::{Failure, FailureReason, Request, Success};
+use crate::core::raft::{Failure, FailureReason, Request, RequestId, Success};
 use crate::core::types::clock::Clock;
-use crate::network::protocol::{AppliedWrite, MemberStatus, NodeStatus, Phase};
+use crate::network::protocol::{AppliedWrite, MemberStatus, NodeStatus, Phase, StoreRow};
 
 use super::driver_inbox::{DetailedStatus, Input, PendingRequest, ResponseSender};
 use super::format::FormatPhase;
 use super::health::Health;
 use super::metrics::Metrics;
+use super::presence::Presences;
 use super::receipts::SlowLinks;
 use super::replica_driver::CrdtHandle;
 use crate::core::types::limits::{NODE_INBOX_MAX, crossed};
@@ -40,6 +41,8 @@ pub struct NodeHandle {
     pub(super) backup_permits: Arc<Semaphore>,
     pub(super) direct_reads: Arc<DirectReads>,
     pub(super) slow_links: SlowLinks,
+    pub(super) presences: Arc<Presences>,
+    pub(super) configured_stores: Arc<[StoreRow]>,
     /// `raft.clock_bound` and `raft.election_timeout`, in milliseconds.
     pub(super) timing_ms: [u64; 2],
 }
@@ -159,6 +162,38 @@ impl NodeHandle {
         let response = self.request(Request::Write(command), timeout).await;
         let may_have_been_repeated = self.installed_snapshots() != snapshots_before;
         (response.map(to_applied_write), may_have_been_repeated)
+    }
+
+    /// Waits until each write of a client that has left is in the log, or never will be.
+    ///
+    /// Returns false if the node has peers, because such a write may be on its way to one of them.
+    pub(crate) async fn settle(&self, timeout: Duration) -> Result<bool, Failure> {
+        let pause = || tokio::time::sleep(Duration::from_millis(5));
+        let settling = async {
+            // A node that does not serve yet holds requests back without an id.
+            self.request(Request::Read, timeout).await?;
+            for client in self.presences.departed() {
+                while client.strong_count() > 0 {
+                    pause().await;
+                }
+            }
+            // A busy leader retries a write later, so the order of the inbox is not enough.
+            let Some(earlier) = self.open_requests().await? else { return Ok(false) };
+            loop {
+                match self.open_requests().await? {
+                    Some(open) if open.start < earlier.end => pause().await,
+                    open => return Ok(open.is_some()),
+                }
+            }
+        };
+        let late = Failure::without_effect(FailureReason::Timeout);
+        tokio::time::timeout(timeout, settling).await.map_err(|_| late)?
+    }
+
+    async fn open_requests(&self) -> Result<Option<std::ops::Range<RequestId>>, Failure> {
+        let (sender, response) = oneshot::channel();
+        _ = self.inbox.send(Input::OpenRequests(sender)).await;
+        response.await.map_err(|_| Failure::without_effect(FailureReason::Stopped))
     }
 
     /// Returns by how many milliseconds log time is behind the wall clock, as far as the node knows.

@@ -39,6 +39,7 @@
 
 mod async_storage;
 mod backup;
+pub(crate) mod catalog;
 mod client_connections;
 mod driver_inbox;
 mod events;
@@ -56,6 +57,7 @@ mod metrics;
 mod namespace_settings;
 mod options;
 mod owned_task;
+mod presence;
 mod raft_driver;
 #[cfg(any(feature = "http", simulated))]
 mod readiness;
@@ -82,6 +84,7 @@ use crate::core::storage::{
 };
 use crate::core::types::error::{Error, ErrorKind, Result};
 use crate::core::types::limits::{CLIENT_BACKUPS_MAX, NODE_INBOX_MAX, limit};
+use crate::network::protocol::StoreRow;
 
 pub use backup::{BACKUP_HEAD, read_backup};
 #[cfg(feature = "store")]
@@ -212,7 +215,7 @@ impl ClusterNode {
         options: NodeOptions,
         random: RandomNumbers,
     ) -> Result<Self> {
-        Self::open_with_quota(disks, options, random, None).await
+        Self::open_with_quota(disks, options, random, None, Vec::new()).await
     }
 
     /// `quota` is in bytes. None derives it from the memory, and `u64::MAX` ignores the disk too.
@@ -221,6 +224,7 @@ impl ClusterNode {
         options: NodeOptions,
         random: RandomNumbers,
         quota: Option<u64>,
+        configured_stores: Vec<StoreRow>,
     ) -> Result<Self> {
         let metadata = PublishedMetadata::from_options(&options)?.encode();
         let mut monitor = HealthMonitor::default();
@@ -240,13 +244,9 @@ impl ClusterNode {
         let (inbox, inputs) = mpsc::channel(limit!(NODE_INBOX_MAX));
         let published = watch::Sender::new(PublishedState::empty());
         let format_phase = watch::Sender::new(FormatPhase::at_start(recovered.identity.as_deref()));
-        let (crdt, channels) = replica_driver::channels(
-            &options,
-            disk.is_some(),
-            format_phase.subscribe(),
-            monitor.health.subscribe(),
-            members.subscribe(),
-        );
+        let (phase, health) = (format_phase.subscribe(), monitor.health.subscribe());
+        let (crdt, channels) =
+            replica_driver::channels(&options, disk.is_some(), phase, health, members.subscribe());
         let handle = NodeHandle {
             inbox,
             crdt,
@@ -256,6 +256,8 @@ impl ClusterNode {
             monotonic: Arc::clone(&options.monotonic),
             metrics: Arc::default(),
             direct_reads: Arc::default(),
+            presences: Arc::default(),
+            configured_stores: configured_stores.into(),
             slow_links: receipts::SlowLinks::default(),
             timing_ms: [options.raft.clock_bound_ms, options.raft.election_ms()],
             backup_permits: Arc::new(Semaphore::new(CLIENT_BACKUPS_MAX)),

@@ -1,9 +1,24 @@
 //! Converts messages for a node or client that knows only an older format version.
 
 use super::{ClientRequest, ClientResponse, ReplicaRequest};
+use crate::adapters::transport::RECEIPTS_FORMAT;
 use crate::core::kv::reduce_put;
+use crate::core::types::error::Error;
 
 impl ClientRequest {
+    /// Answers in place of a node that does not know the request, and would close the connection.
+    pub fn response_of_older_node(&self, format: u8) -> Option<ClientResponse> {
+        match self {
+            _ if format >= RECEIPTS_FORMAT => None,
+            Self::Settle => Some(ClientResponse::Has(false)),
+            Self::Stores(_) => Some(ClientResponse::Error(Error::invalid(
+                "the node runs a release that can't list its stores; upgrade it, or name a store as \
+                 NAMESPACE, crdt:NAMESPACE or crdt-durable:NAMESPACE",
+            ))),
+            _ => None,
+        }
+    }
+
     /// Removes what a format version can't express.
     pub fn in_format(mut self, format: u8) -> Self {
         match &mut self {

@@ -7,6 +7,7 @@
 //! [transport](crate::transport) adds encryption, checksums and the protocol version.
 //! Values are slices of the received frame, not copies.
 
+mod catalog;
 mod first_format;
 mod replica;
 mod replica_status;
@@ -28,6 +29,7 @@ use crate::core::types::entry::ListQuery;
 use crate::core::types::keyspace::Keyspace;
 use crate::core::types::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 
+pub(crate) use catalog::{StoreKind, StoreRow, StoresQuery};
 pub(crate) use replica::ReplicaRequest;
 pub use replica::ReplicaWriteResult;
 pub use replica_status::{CrdtStatus, DurabilityConflict, PeerStatus, ReplicaStatus};

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::catalog::StoresQuery;
 use super::replica::ReplicaRequest;
 use super::{Decoded, KEEPALIVE, OVERHEAD_BYTES, read_keyspace, read_page_query, write_page_query};
 use crate::core::gossip::ReplicaKind;
@@ -30,6 +31,8 @@ const BACKUP: u8 = 8;
 const READ_WITH_POSITION: u8 = 9;
 const REPLICA: u8 = 10;
 const REPLICA_BACKUP: u8 = 11;
+const SETTLE: u8 = 12;
+const STORES: u8 = 13;
 
 /// Minimum encoded size of a membership change, in bytes.
 const CHANGE_BYTES_MIN: usize = 9;
@@ -56,7 +59,11 @@ pub enum ClientRequest {
     /// Read request whose response also reports the log index at which the node served it.
     ReadWithPosition(Read),
     /// Request to stream the changes of keys with a prefix, starting after a version or from now on.
-    Watch { keyspace: Keyspace, prefix: Bytes, after: Option<Version> },
+    Watch {
+        keyspace: Keyspace,
+        prefix: Bytes,
+        after: Option<Version>,
+    },
     /// Request for the status of the node.
     Status,
     /// Request to change the membership of the cluster.
@@ -69,6 +76,9 @@ pub enum ClientRequest {
     ReplicaBackup,
     /// Request to read or write a CRDT replica.
     Replica(ReplicaKind, ReplicaRequest),
+    /// Request to finish the writes of the clients that have left. It needs format version 4.
+    Settle,
+    Stores(StoresQuery),
 }
 
 /// Kind of read from the state machine.
@@ -159,6 +169,11 @@ impl ClientRequest {
             }
             Self::Backup => writer.byte(BACKUP),
             Self::ReplicaBackup => writer.byte(REPLICA_BACKUP),
+            Self::Settle => writer.byte(SETTLE),
+            Self::Stores(query) => {
+                writer.byte(STORES);
+                query.encode_into(writer);
+            }
             Self::Replica(kind, request) => {
                 writer.byte(REPLICA);
                 request.encode_into(*kind, writer);
@@ -187,6 +202,8 @@ impl ClientRequest {
             TRANSFER_LEADERSHIP => Self::Transfer(RaftId::read(reader)?),
             BACKUP => Self::Backup,
             REPLICA_BACKUP => Self::ReplicaBackup,
+            SETTLE => Self::Settle,
+            STORES => Self::Stores(StoresQuery::decode_from(reader)?),
             REPLICA => {
                 let (kind, request) = ReplicaRequest::decode_from(reader)?;
                 Self::Replica(kind, request)

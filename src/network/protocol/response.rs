@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::catalog::{self, StoreRow};
 use super::replica::{self, ReplicaWriteResult};
 use super::{
     Decoded, KEEPALIVE, NodeStatus, OVERHEAD_BYTES, read_flag, read_list, read_optional, status,
@@ -43,6 +44,7 @@ const REPLICA_ENTRY: u8 = 14;
 const REPLICA_PAGE: u8 = 15;
 const REPLICA_WRITTEN: u8 = 16;
 const READ_AT_VERSION: u8 = 17;
+const STORES: u8 = 18;
 
 // Reasons of a failure.
 const REASON_TIMEOUT: u8 = 0;
@@ -123,6 +125,7 @@ pub enum ClientResponse {
     ReplicaEntry(Option<VisibleValue>),
     ReplicaPage(KeyPage<VisibleValue>),
     ReplicaWritten(ReplicaWriteResult),
+    Stores(Vec<StoreRow>),
     /// The node has rejected the request with this error.
     ///
     /// Only the error's kind, message and `details.reason` are sent to the client.
@@ -209,6 +212,7 @@ impl ClientResponse {
             }
             Self::Chunk(bytes) => bytes.len(),
             Self::Status(_) => STATUS_BYTES,
+            Self::Stores(rows) => rows.iter().map(|it| 16 + it.id.len() + it.namespace.len()).sum(),
             Self::ReadWithPosition { response, .. } | Self::ReadAtVersion { response, .. } => {
                 response.approximate_bytes()
             }
@@ -225,8 +229,9 @@ impl ClientResponse {
     fn encode_into(&self, writer: &mut Writer) {
         match self {
             Self::Applied { applied, was_repeated } => {
-                write_applied(writer, applied, *was_repeated);
+                write_applied(writer, applied, *was_repeated)
             }
+            Self::Stores(rows) => write_stores(writer, rows),
             Self::Record(entry) => {
                 writer.byte(RECORD);
                 write_optional_entry(writer, entry.as_ref());
@@ -326,6 +331,7 @@ impl ClientResponse {
             STATUS => Self::Status(Box::new(status::decode_from(reader)?)),
             // The log index at which the membership has changed.
             MEMBERS_CHANGED => Self::Changed(reader.unsigned("an index")?),
+            STORES => Self::Stores(catalog::read_rows(reader)?),
             TRANSFER_STARTED => Self::TransferStarted,
             BACKUP_CHUNK => Self::Chunk(reader.bytes("a chunk")?),
             BACKUP_END => Self::BackupEnd {
@@ -500,4 +506,9 @@ fn read_error(reader: &mut Reader) -> Decoded<Error> {
         return Ok(error);
     }
     Ok(error.with_detail("reason", reader.text("a reason")?))
+}
+
+fn write_stores(writer: &mut Writer, rows: &[StoreRow]) {
+    writer.byte(STORES);
+    catalog::write_rows(writer, rows);
 }

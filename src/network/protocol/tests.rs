@@ -123,6 +123,8 @@ fn client_frames() -> Vec<(&'static str, ClientFrame)> {
         ("transfer", request(ClientRequest::Transfer(RaftId(0xe5)))),
         ("backup", request(ClientRequest::Backup)),
         ("replica backup", request(ClientRequest::ReplicaBackup)),
+        ("settle", request(ClientRequest::Settle)),
+        ("stores", request(ClientRequest::Stores(super::StoresQuery::Named("app".into())))),
         ("get of replica", to_replica(ReplicaKind::Volatile, ReplicaRequest::Get(key("k")))),
         ("has of replica", to_replica(ReplicaKind::Durable, ReplicaRequest::Has(key("k")))),
         ("page of replica", to_replica(ReplicaKind::Volatile, replica_page)),

@@ -32,7 +32,8 @@ impl Config {
 
     /// Returns the configuration of a client. `addresses` are client addresses of nodes, such as `a:7947,b:7947`.
     ///
-    /// Each name such as `jobs` is the Raft store with that namespace.
+    /// Each name such as `jobs` is the Raft store with that namespace. The ids of the replicated stores in the
+    /// configuration of the nodes work too.
     ///
     /// # Errors
     /// `INVALID` if there is no address, or a wrong one.

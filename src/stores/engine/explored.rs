@@ -77,6 +77,7 @@ impl ExploredEngine {
             None => {
                 let stores = self.config.entries().iter().filter(|entry| entry.kind().is_store());
                 return Err(unknown_store_error(
+                    "the configuration",
                     id,
                     stores.map(|entry| entry.id().as_str()).collect(),
                 ));

@@ -41,11 +41,12 @@ use std::sync::Arc;
 
 use tokio::sync::RwLock;
 
+use crate::adapters::process_end::Witness;
 use crate::core::kv_api::Namespaces;
 use crate::core::policy::{Actor, Permission, Policies, Rights, Subject};
 use crate::core::supervisor::Role;
 use crate::core::types::error::{Error, ErrorKind, Result};
-use crate::stores::config::{Config, EntryKind, RegistryEntry, did_you_mean};
+use crate::stores::config::{Config, EntryKind, RaftRole, RegistryEntry, did_you_mean};
 use crate::stores::store::{LockContext, RawWallClock, StoreBackend, StoreHandle};
 
 #[cfg(feature = "explore")]
@@ -53,6 +54,8 @@ use crate::stores::store::{LockContext, RawWallClock, StoreBackend, StoreHandle}
 pub use explored::ExploredEngine;
 #[cfg(feature = "node")]
 pub use node::OpenNode;
+#[cfg(feature = "cli")]
+pub(crate) use node_options::configured_stores;
 use resources::Resources;
 
 /// Maximum number of stores in the error for an unknown one.
@@ -180,9 +183,15 @@ impl Plimsoll {
             Some(entry) => self.shared.resources.store(entry).await?,
             #[cfg(feature = "node")]
             None if self.config().has_any_store => {
-                boxed(self.shared.resources.raft_store(id)).await?
+                boxed(async { self.store_named(id).await?.open(false).await }).await?
             }
-            None => return Err(unknown_store_error(id, self.store_ids().collect())),
+            None => {
+                return Err(unknown_store_error(
+                    "the configuration",
+                    id,
+                    self.store_ids().collect(),
+                ));
+            }
         };
         let mut handle = StoreHandle::with_rights(id, store, rights);
         handle.lock_context = Arc::clone(&self.shared.lock_context);
@@ -207,7 +216,7 @@ impl Plimsoll {
     /// Closes all stores and databases, and stops the node. Further calls do nothing.
     ///
     /// Existing [`StoreHandle`]s stay safe to call. Whether their calls fail depends on the kind of store.
-    /// Locks that are being released get some seconds to finish. Those that are still held are lost.
+    /// Locks that are being released get some seconds to finish. Those that are still held after 250 ms are lost.
     pub async fn close(&self) {
         self.shared.lock_context.close().await;
         let mut is_closed = self.shared.is_closed.write().await;
@@ -274,15 +283,13 @@ impl Plimsoll {
 }
 
 /// Returns the error for an unknown store, given the ids of the stores that the actor may open.
-fn unknown_store_error(id: &str, mut ids: Vec<&str>) -> Error {
+fn unknown_store_error(owner: &str, id: &str, mut ids: Vec<&str>) -> Error {
     let suggestion = did_you_mean(id, ids.iter().copied());
     if ids.len() > LISTED_STORES_MAX {
         ids.splice(LISTED_STORES_MAX.., ["and more"]);
     }
     let ids = if ids.is_empty() { "none".to_owned() } else { ids.join(", ") };
-    Error::not_found(format!(
-        "the configuration has no store {id:?}{suggestion} (its stores: {ids})"
-    ))
+    Error::not_found(format!("{owner} has no store {id:?}{suggestion} (its stores: {ids})"))
 }
 
 fn lock_context_for(config: &Config) -> LockContext {
@@ -290,6 +297,9 @@ fn lock_context_for(config: &Config) -> LockContext {
     if let Some(cluster) = config.cluster() {
         context.clock_bound = cluster.raft.clock_bound;
         context.election_timeout = cluster.raft.election_timeout;
+        if cluster.raft.role == RaftRole::Server && cluster.membership.socket_addr().is_none() {
+            context.witness = Witness::new(&cluster.raft.data_dir);
+        }
     }
     context
 }

@@ -12,6 +12,7 @@ use crate::core::types::error::{Error, Result};
 use crate::core::types::keyspace::Keyspace;
 use crate::network::client::ClientOptions;
 use crate::network::node::{NetworkOptions, NodeOptions};
+use crate::network::protocol::{StoreKind, StoreRow};
 use crate::stores::config::{ClusterOptions, CrdtOptions, EntryKind, RaftOptions, RegistryEntry};
 use crate::stores::store::RawWallClock;
 
@@ -127,6 +128,19 @@ fn replica_kinds_by_keyspace(entries: &[RegistryEntry]) -> BTreeMap<Keyspace, Re
         }
     }
     kinds
+}
+
+pub(crate) fn configured_stores(entries: &[RegistryEntry]) -> Vec<StoreRow> {
+    let row = |entry: &RegistryEntry| {
+        let (kind, namespace) = match entry.kind() {
+            EntryKind::RaftStore(it) => (StoreKind::Raft, it.keyspace.as_str()),
+            EntryKind::CrdtStore(it) if it.durable => (StoreKind::Durable, it.keyspace.as_str()),
+            EntryKind::CrdtStore(it) => (StoreKind::Volatile, it.keyspace.as_str()),
+            _ => (StoreKind::Unreplicated, ""),
+        };
+        StoreRow { id: entry.id().to_string(), kind, namespace: namespace.to_owned(), entries: 0 }
+    };
+    entries.iter().filter(|entry| entry.kind().is_store()).map(row).collect()
 }
 
 fn milliseconds(duration: Duration) -> u64 {

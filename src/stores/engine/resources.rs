@@ -117,17 +117,6 @@ impl Resources {
         store.cloned().map_err(|error| add_entry_context(entry, error))
     }
 
-    /// Returns the Raft store of a namespace. It has no state of its own, so each call makes a new one.
-    #[cfg(feature = "node")]
-    pub(super) async fn raft_store(&self, name: &str) -> Result<Arc<dyn Store>> {
-        let keyspace = crate::core::types::keyspace::Keyspace::new(name).map_err(|error| {
-            error.context("without a configuration, a store has a name in lowercase, such as jobs")
-        })?;
-        ReplicatedStore { node: Arc::clone(&self.node()?.node), keyspace, kind: Kind::Raft }
-            .open(false)
-            .await
-    }
-
     async fn open_store(&self, entry: &RegistryEntry) -> Result<Arc<dyn Store>> {
         match entry.kind() {
             EntryKind::MemoryStore(options) => Ok(MemoryStore::open(*options)),

@@ -8,7 +8,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use super::node_folders::{KnownFolders, NodeFolders};
-use super::node_options::node_options;
+use super::node_options::{configured_stores, node_options};
 use crate::adapters::storage_fs::{FolderLock, FsDisk, has_snapshot};
 use crate::core::types::error::{Error, Result};
 #[cfg(feature = "http")]
@@ -96,9 +96,8 @@ impl RunningNode {
         // Bind only now: the process that held the folder locks may also have held the address.
         #[cfg(feature = "http")]
         let listener = bind_http(options).await?;
-        let node =
-            ClusterNode::open_with_quota(disks, node_options, RandomNumbers::from_system(), quota)
-                .await;
+        let (random, stores) = (RandomNumbers::from_system(), configured_stores(entries));
+        let node = ClusterNode::open_with_quota(disks, node_options, random, quota, stores).await;
         let node = node.map_err(|error| folders.explain_damage(error))?;
         let handle = node.handle();
         tokio::spawn(watch_folders(handle.clone(), locks.clone()));

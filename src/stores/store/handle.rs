@@ -402,7 +402,11 @@ impl StoreHandle {
         let store = self.store()?;
         self.shared.rights.check(Permission::KeyGet, Subject::SomeKey)?;
         self.require_feature(self.shared.info.watch, "watches")?;
-        store.watch(query, &self.shared.rights).await
+        let mut watch = store.watch(query, &self.shared.rights).await?;
+        if self.backend() == Backend::KvRaft && self.lock_context.virtual_time().is_none() {
+            watch.warn_of_obstacles(self.id());
+        }
+        Ok(watch)
     }
 
     /// Finds out the result of a write that failed with [`Outcome::Unknown`], by retrying it
@@ -458,12 +462,14 @@ impl StoreHandle {
         }
         let info = &self.shared.info;
         self.require_feature(info.conditional_put && info.ttl, "locks")?;
-        let handle = Self::with_rights(
-            self.id(),
-            Arc::clone(&self.shared.store),
-            self.shared.rights.clone(),
-        );
-        Ok((Self { lock_context: Arc::clone(&self.lock_context), ..handle }, key))
+        Ok((self.with_id(self.id()), key))
+    }
+
+    /// Returns another handle of the store, which the release of this one does not affect.
+    pub(crate) fn with_id(&self, id: &str) -> Self {
+        let handle =
+            Self::with_rights(id, Arc::clone(&self.shared.store), self.shared.rights.clone());
+        Self { lock_context: Arc::clone(&self.lock_context), ..handle }
     }
 
     /// Checks all that an update needs, before its function runs.
@@ -552,7 +558,8 @@ impl StoreHandle {
         let needs_versions = self.backend() == Backend::Sql && feature != "watches";
         let option = if needs_versions { ", or set version_column_name" } else { "" };
         Err(Error::invalid(format!(
-            "{} is a {} store, which has no {feature}; use store.memory or store.kv.raft{option}",
+            "{} is a {} store, which has no {feature}; use store.memory or store.kv.raft \
+             (such as the built-in app:deployments){option}",
             self.shared.info.id, self.shared.info.backend
         )))
     }

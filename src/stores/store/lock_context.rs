@@ -9,6 +9,7 @@ use tokio::time::timeout;
 
 use super::lock_lines::Lines;
 use super::update_turns::Turns;
+use crate::adapters::process_end::Witness;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::limits::LOCK_RELEASE_MS_MAX;
 
@@ -21,6 +22,8 @@ pub(crate) struct LockContext {
     pub(crate) clock_bound: Duration,
     /// Maximum time for a round trip between the voters. A longer one elects no leader.
     pub(crate) election_timeout: Duration,
+    /// This process, if the Raft stores are in a folder without peers.
+    pub(crate) witness: Option<Witness>,
     /// True once the engine closes. The task of each lock has a receiver.
     pub(super) is_closing: watch::Sender<bool>,
     /// Lines by the id of their store.
@@ -37,6 +40,7 @@ impl Default for LockContext {
         Self {
             clock_bound: DEFAULT_TIMING[0],
             election_timeout: DEFAULT_TIMING[1],
+            witness: None,
             is_closing: watch::Sender::new(false),
             lines: Mutex::default(),
             updates: Turns::default(),

@@ -9,15 +9,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Backend, Store, WatchQuery};
+use super::watch::LOOK_PERIOD;
+use super::{Backend, Store, Watch, WatchQuery};
 use crate::adapters::boot_clock::Stopwatch;
+use crate::adapters::process_end::Witness;
 use crate::core::lock::{Hint, Holder};
 use crate::core::lock_turns::{MEMORY_MS, POLLED_SLOT_MS, Place, SLOT_MS};
 use crate::core::policy::Rights;
-use crate::core::types::entry::{Entry, Key, Version};
+use crate::core::types::entry::{Change, Entry, Key, Version};
 use crate::core::types::error::Error;
 use crate::core::types::value::Value;
 
@@ -57,6 +59,8 @@ struct State {
 
 struct Line {
     place: Place,
+    /// Revision and value of the newest entry of a lock, until its owner is found to have ended.
+    owner: Option<(u64, String)>,
     /// The members that wait, and those that hold or release the lock, by ticket.
     waiting: BTreeMap<u64, Arc<dyn Member>>,
     others: BTreeMap<u64, Arc<dyn Member>>,
@@ -100,7 +104,7 @@ impl Lines {
             let line = state.lines.entry(key.clone()).or_insert_with(|| {
                 let new = || Place::new(slot_ms, xxh3_64(member.name().as_bytes()), now_ms);
                 let place = state.left.remove(&key).map_or_else(new, |(_, place)| place);
-                Line { place, waiting: BTreeMap::new(), others: BTreeMap::new() }
+                Line { place, owner: None, waiting: BTreeMap::new(), others: BTreeMap::new() }
             });
             if line.waiting.is_empty() {
                 line.place.join(now_ms);
@@ -135,7 +139,7 @@ impl Lines {
                 });
             }
             if let Ok(mut watch) = watch {
-                while let Ok(Some(change)) = watch.next(None).await {
+                while let Some(change) = self.next_change(&mut watch, &query.prefix).await {
                     self.with_state(|state, now_ms| {
                         for event in &change.events {
                             if let Some(line) = state.lines.get_mut(event.key.as_str().as_bytes()) {
@@ -149,6 +153,18 @@ impl Lines {
                 }
             }
             sleep(Duration::from_millis(PAUSE_MS)).await;
+        }
+    }
+
+    /// While the watch is interrupted, the waiters read their keys, and so learn the cause.
+    async fn next_change(&self, watch: &mut Watch, prefix: &[u8]) -> Option<Change> {
+        loop {
+            if let Ok(change) = timeout(LOOK_PERIOD, watch.next(None)).await {
+                return change.ok()?;
+            }
+            if watch.obstacle().is_some() {
+                self.with_state(|state, _| state.under(prefix).for_each(Line::hint_first));
+            }
         }
     }
 
@@ -180,6 +196,9 @@ impl Line {
     fn see(&mut self, entry: Option<&Entry>, at: Option<Version>, now_ms: u64) {
         let revision =
             |version| if let Version::Numbered { revision, .. } = version { revision } else { 0 };
+        if let Some((entry, value)) = entry.zip(entry.and_then(lock_value)) {
+            self.owner = self.owner.take().max(Some((revision(entry.version), value.to_owned())));
+        }
         match entry {
             Some(it) => self.place.see_entry(
                 revision(it.version),
@@ -195,6 +214,12 @@ impl Line {
         let (pause_ms, seems_taken) = (self.place.pause_ms(now_ms), self.place.seems_taken());
         if let Some(first) = self.waiting.values().next() {
             first.change(&|holder, now_ms| holder.defer(now_ms, pause_ms, seems_taken));
+        }
+    }
+
+    fn hint_first(&self) {
+        if let Some(first) = self.waiting.values().next() {
+            first.change(&|holder, _| holder.hint(Hint::MayBeGone));
         }
     }
 
@@ -217,8 +242,8 @@ impl Ticket {
     }
 
     /// Returns the value for a put on the free key.
-    pub fn claim(&self, name: &str) -> Value {
-        self.with_line(|line, now_ms| line.place.claim(name, now_ms)).into()
+    pub fn claim(&self, name: &str) -> String {
+        self.with_line(|line, now_ms| line.place.claim(name, now_ms))
     }
 
     /// Shares the entry that a call has found or left, after its holder has got the answer.
@@ -230,6 +255,19 @@ impl Ticket {
                 line.hint(None);
             }
         });
+    }
+
+    /// Makes this waiter read the key if it is the first one, and the owner of the entry has ended.
+    pub fn look_at_owner(&self, witness: &Witness) {
+        let owner = self.with_line(|line, _| {
+            line.owner.clone().filter(|_| line.waiting.keys().next() == Some(&self.number))
+        });
+        if let Some(ended) = owner.filter(|(_, value)| witness.proves_end(value)) {
+            self.with_line(|line, _| {
+                line.owner.take_if(|owner| *owner == ended);
+                line.hint_first();
+            });
+        }
     }
 
     /// Lets the next waiter move up.
@@ -289,6 +327,11 @@ impl Drop for Ticket {
                 .inspect(|task| task.abort());
         });
     }
+}
+
+/// Returns the value of an entry that a lock has written.
+pub(super) fn lock_value(entry: &Entry) -> Option<&str> {
+    entry.value.as_str().filter(|it| it.starts_with("lock-") && entry.expires_at.is_some())
 }
 
 /// Returns true if the entry has gone with the data folder. Another process can start a new one.

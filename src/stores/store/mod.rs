@@ -54,6 +54,7 @@ mod typed;
 mod update;
 mod update_turns;
 mod wall_time;
+pub(crate) mod warning;
 mod watch;
 mod watch_cursor;
 
@@ -253,6 +254,13 @@ pub trait Store: Send + Sync {
     #[doc(hidden)]
     async fn cluster_timing(&self) -> Result<Option<[std::time::Duration; 2]>> {
         Ok(None)
+    }
+
+    /// Waits until no write of a process that has ended can follow a new one. Returns false if the
+    /// store can't ensure that.
+    #[doc(hidden)]
+    async fn settle(&self) -> Result<bool> {
+        Ok(false)
     }
 
     /// Stops the store's background tasks. The engine calls this once, when it shuts down.

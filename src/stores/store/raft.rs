@@ -88,10 +88,7 @@ impl RaftStore {
     }
 
     fn lag_ms(&self) -> i64 {
-        match self.session.access() {
-            ClusterAccess::Node(node) => node.lag_ms(),
-            ClusterAccess::Client(client) => client.lag_ms(),
-        }
+        self.session.access().lag_ms()
     }
 
     /// Returns the time limit of a write, which travels behind the other writes of the session.
@@ -444,6 +441,10 @@ impl ChangeSource for LocalChangeSource {
         Some(self.cursor.last_scanned_version())
     }
 
+    fn obstacle(&self) -> Option<String> {
+        self.health.borrow().problem().map(str::to_owned)
+    }
+
     fn shapes(&self) -> Shapes {
         self.cursor.shapes()
     }
@@ -474,6 +475,10 @@ impl ChangeSource for RemoteChangeSource {
 
     fn position(&self) -> Option<Version> {
         Some(self.watch.position())
+    }
+
+    fn obstacle(&self) -> Option<String> {
+        self.watch.obstacle()
     }
 
     fn shapes(&self) -> Shapes {

@@ -124,6 +124,10 @@ impl ChangeSource for ReadAhead {
             .and_then(|feed| feed.backlog.position(feed.source.position()))
     }
 
+    fn obstacle(&self) -> Option<String> {
+        self.shared.take_turn().0.as_ref()?.source.obstacle()
+    }
+
     fn shapes(&self) -> Shapes {
         self.shapes.clone()
     }

@@ -15,7 +15,9 @@ use crate::core::types::clock::{Clock as _, UnixMillis};
 use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read};
 use crate::core::types::error::Result;
 use crate::core::types::keyspace::Keyspace;
+use crate::network::node::catalog::Contents;
 use crate::network::node::rejection_error;
+use crate::network::protocol::{StoreKind, StoreRow, StoresQuery};
 
 /// Read-only copy of a store, loaded from the files of a node.
 pub(crate) enum SavedStore {
@@ -26,6 +28,18 @@ pub(crate) enum SavedStore {
 }
 
 impl SavedStore {
+    /// Answers a query about all stores of this kind.
+    pub(crate) async fn stores(self, query: StoresQuery) -> Result<Vec<StoreRow>> {
+        let wall = RawWallClock.now();
+        let (now, contents) = match self {
+            Self::Raft(machine, _) => {
+                (LeaderClock::resume(&machine, wall).0, Contents::Raft(machine))
+            }
+            Self::Crdt(replica, _) => (wall, Contents::Crdt(StoreKind::Durable, replica)),
+        };
+        contents.stores(query, now).await
+    }
+
     /// Returns the entry of a key, or None if the key is absent or has expired.
     pub(crate) fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
         let now = RawWallClock.now();

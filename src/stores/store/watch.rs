@@ -5,8 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicIsize;
 use std::time::Duration;
 
+use tokio::time::{Instant, sleep_until};
+
+use super::warning::warn_caller;
 use crate::core::types::entry::{Change, Shapes, Version};
 use crate::core::types::error::{Error, Result};
+
+/// Time between two looks at the obstacle of a source that has no change.
+pub(super) const LOOK_PERIOD: Duration = Duration::from_secs(1);
+/// Number of looks in a row that cause a warning. An election or a takeover is over by then.
+const LOOKS_UNTIL_WARNING: u32 = 4;
 
 /// Selects the changes that a watch reports. The default is all future changes of all keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,6 +49,12 @@ pub trait ChangeSource: Send {
         Shapes::default()
     }
 
+    /// Returns why the source can't receive changes at the moment, if it can't.
+    #[doc(hidden)]
+    fn obstacle(&self) -> Option<String> {
+        None
+    }
+
     /// Makes the source read ahead only while `room` has bytes left, and keep no shapes. Scripts need none.
     #[doc(hidden)]
     fn share_memory(&mut self, _room: Arc<AtomicIsize>) {}
@@ -64,13 +78,52 @@ pub trait ChangeSource: Send {
 pub struct Watch {
     /// Source of the changes, or None after the watch has closed.
     source: Option<Box<dyn ChangeSource>>,
+    alarm: Option<Alarm>,
+}
+
+/// Warns once of each long interruption. It outlasts a call, because a reader may use short timeouts.
+struct Alarm {
+    store_id: String,
+    next_look: Instant,
+    blocked_looks: u32,
+}
+
+impl Alarm {
+    async fn next_change(&mut self, source: &mut dyn ChangeSource) -> Result<Change> {
+        loop {
+            let next_look = self.next_look;
+            tokio::select! {
+                biased;
+                change = source.next() => return change.inspect(|_| self.blocked_looks = 0),
+                () = async { sleep_until(next_look).await } => {}
+            }
+            let (obstacle, id) = (source.obstacle(), &self.store_id);
+            self.next_look = Instant::now() + LOOK_PERIOD;
+            self.blocked_looks = if obstacle.is_some() { self.blocked_looks + 1 } else { 0 };
+            if let Some(cause) = obstacle.filter(|_| self.blocked_looks == LOOKS_UNTIL_WARNING) {
+                warn_caller(&format!("a watch of {id} is interrupted: {cause}; trying again"));
+            }
+        }
+    }
 }
 
 impl Watch {
     /// Creates a watch that returns the changes of `source`.
     #[must_use]
     pub fn new(source: impl ChangeSource + 'static) -> Self {
-        Self { source: Some(Box::new(source)) }
+        Self { source: Some(Box::new(source)), alarm: None }
+    }
+
+    pub(super) fn warn_of_obstacles(&mut self, store_id: &str) {
+        let (store_id, next_look) = (store_id.to_owned(), Instant::now());
+        self.alarm = Some(Alarm { store_id, next_look, blocked_looks: 0 });
+    }
+
+    /// Returns why the watch can't receive changes at the moment, if it can't.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn obstacle(&self) -> Option<String> {
+        self.source.as_ref()?.obstacle()
     }
 
     /// Waits for the next change. Returns None after [`close`](Self::close) or an error.
@@ -87,7 +140,7 @@ impl Watch {
             return self.next_without_timeout().await;
         };
         let result = tokio::time::timeout(limit, self.next_without_timeout()).await;
-        result.map_err(|_timed_out| Self::timeout_error(limit))?
+        result.map_err(|_timed_out| Self::timeout_error(limit, self.obstacle()))?
     }
 
     /// Waits for the next change. If the caller drops the future, the watch stays open.
@@ -95,7 +148,11 @@ impl Watch {
         let Some(source) = &mut self.source else {
             return Ok(None); // The watch is closed.
         };
-        let result = source.next().await;
+        let has_timers = cfg!(feature = "node") && tokio::runtime::Handle::try_current().is_ok();
+        let result = match self.alarm.as_mut().filter(|_| has_timers) {
+            Some(alarm) => alarm.next_change(source.as_mut()).await,
+            None => source.next().await,
+        };
         if result.is_err() {
             self.close();
         }
@@ -122,8 +179,14 @@ impl Watch {
         }
     }
 
-    pub(crate) fn timeout_error(limit: Duration) -> Error {
-        Error::timeout(format!("nothing changed within {limit:?}"))
+    /// Returns the error of [`next`](Self::next), for a caller with a timer of its own.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn timeout_error(limit: Duration, obstacle: Option<String>) -> Error {
+        Error::timeout(match obstacle {
+            Some(cause) => format!("the watch is still interrupted after {limit:?}: {cause}"),
+            None => format!("nothing changed within {limit:?}"),
+        })
     }
 
     /// Ends the watch, so that [`next`](Self::next) returns None.

@@ -1,7 +1,7 @@
 //! The command line: parses the arguments, runs one command and prints the result.
 //!
 //! A command finds its stores through a configuration (`--config`) or in a cluster to which it connects
-//! directly (`--cluster`). In a direct connection, a store is named by its namespace.
+//! directly (`--cluster`).
 //!
 //! Results go to standard output, all other messages to standard error. The exit code is one of these:
 //!
@@ -36,6 +36,7 @@ mod repl;
 mod run;
 mod signals;
 mod stdout;
+mod stores;
 mod transfer;
 mod verbs;
 
@@ -53,7 +54,7 @@ use crate::core::types::value::Value;
 use crate::stores::config::{Config, LoadOptions, LuatProject};
 use crate::stores::engine::Plimsoll;
 use crate::stores::store::RawWallClock;
-use args::{CheckConfigArgs, Cli, ClusterArgs, Command, ConfigArgs, is_set};
+use args::{CheckConfigArgs, Cli, ClusterArgs, Command, ConfigArgs, FolderArgs, is_set};
 use signals::StopSignal;
 
 #[cfg(unix)]
@@ -204,14 +205,8 @@ const fn exit_code(kind: ErrorKind) -> u8 {
 
 async fn execute(command: Command) -> Exit {
     let result = match command {
-        Command::Run(args) => {
-            warn_about_cluster(&args.config);
-            return run::run(args).await;
-        }
-        Command::Repl(args) => {
-            warn_about_cluster(&args.config);
-            return repl::repl(args).await;
-        }
+        Command::Run(args) => return run::run(args).await,
+        Command::Repl(args) => return repl::repl(args).await,
         Command::Demo(args) => return demo::demo(args).await,
         Command::Explore(_) => unreachable!("it needs no runtime"),
         Command::Fuzz(args) => return fuzz::fuzz(args).await,
@@ -248,6 +243,7 @@ async fn execute(command: Command) -> Exit {
         Command::Export(args) => transfer::export(args).await,
         Command::Import(args) => transfer::import(args).await,
         Command::Info(args) => verbs::info(args).await,
+        Command::Stores(args) => stores::stores(args).await,
     };
     result.unwrap_or_else(Exit::from)
 }
@@ -274,9 +270,7 @@ fn namespaces(engine: &Plimsoll) -> Result<Namespaces, Error> {
 
 /// Opens the engine with the configuration that the arguments name, or with the built-in one.
 async fn open(args: &ConfigArgs) -> Result<Plimsoll, Error> {
-    let config = args
-        .folder
-        .or_config(args.config.as_deref())
+    let config = load_config(&args.folder, args.config.as_deref())
         .map_err(|error| if args.is_after_script { with_script_hint(error) } else { error })?;
     Ok(Plimsoll::open(config).await?.as_actor(args.actor.to_actor()))
 }
@@ -287,13 +281,30 @@ fn with_script_hint(error: Error) -> Error {
     error.with_detail("hint", hint)
 }
 
-/// Warns that `run` and `repl` ignore `PLIMSOLL_CLUSTER`: they take their stores from a configuration only.
-fn warn_about_cluster(args: &ConfigArgs) {
-    if args.config.is_none() && args.folder.data_folder.is_none() && is_set("PLIMSOLL_CLUSTER") {
-        output::warning(
-            "PLIMSOLL_CLUSTER has no effect on scripts and sessions: the stores are those of this folder. To use \
-             the cluster, name a configuration with cluster.raft.role: client",
-        );
+/// Returns the configuration of `--folder`, that of `--config`, or the built-in one.
+fn load_config(folder: &FolderArgs, path: Option<&Path>) -> Result<Config, Error> {
+    match (&folder.data_folder, path) {
+        (Some(_), Some(_)) => {
+            Err(Error::invalid("--folder and --config exclude each other; leave one out"))
+        }
+        (Some(folder), None) => Config::for_folder(folder),
+        (None, Some(path)) => Config::load(path, LoadOptions::default()),
+        (None, None) => {
+            // A command that honors the variable does not get here.
+            if is_set("PLIMSOLL_CLUSTER") {
+                output::warning(
+                    "PLIMSOLL_CLUSTER has no effect here, so this command uses the data of the current folder; \
+                     name a configuration with --config (that of a client has cluster.raft.role: client)",
+                );
+            }
+            if Path::new("plimsoll.yaml").is_file() {
+                output::warning(
+                    "plimsoll.yaml is ignored, so this command uses the built-in stores in .plimsoll; add \
+                     --config plimsoll.yaml, or set PLIMSOLL_CONFIG",
+                );
+            }
+            Ok(Config::builtin("."))
+        }
     }
 }
 

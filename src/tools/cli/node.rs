@@ -10,13 +10,13 @@ use super::args::NodeArgs;
 use super::log::Log;
 use super::output::error_text;
 use super::signals::StopSignal;
-use super::{Exit, stdout};
+use super::{Exit, load_config, stdout};
 use crate::api::server::Server;
 use crate::core::supervisor::Role;
 use crate::core::types::error::Error;
 use crate::core::types::quote::visible;
 use crate::network::node::PublishedState;
-use crate::stores::config::{ClusterOptions, Config, LoadOptions};
+use crate::stores::config::ClusterOptions;
 use crate::stores::engine::Plimsoll;
 
 /// Runs `plimsoll node`: starts the configured node and its auto-start stores, and waits until the
@@ -33,7 +33,7 @@ pub async fn node(args: NodeArgs) -> Result<Exit, Error> {
 }
 
 async fn run(args: NodeArgs) -> Result<Exit, Error> {
-    let config = Config::load(&args.config, LoadOptions::default())?;
+    let config = load_config(&args.folder, args.config.as_deref())?;
     #[cfg(unix)]
     allow_more_open_files();
     let engine = Plimsoll::open_as(Role::Server, config).await?;
@@ -98,9 +98,9 @@ async fn return_memory_when_idle(state: watch::Receiver<PublishedState>) {
 }
 
 /// Starts the server for gRPC and JSON, if the configuration has one.
-async fn start_server(engine: &Plimsoll, config: PathBuf) -> Result<Option<Server>, Error> {
+async fn start_server(engine: &Plimsoll, config: Option<PathBuf>) -> Result<Option<Server>, Error> {
     let Some(options) = engine.config().grpc() else { return Ok(None) };
-    Server::start_with_config(engine, options, Some(config)).await.map(Some)
+    Server::start_with_config(engine, options, config).await.map(Some)
 }
 
 /// Raises the soft limit on open files, which is often only 1,024, towards the hard limit.

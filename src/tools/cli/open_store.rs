@@ -1,14 +1,15 @@
 //! A store that a command has opened.
 
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+
 use super::args::LocationArgs;
 use super::{open, output, secret_file};
 use crate::adapters::sql::SqliteFile;
 use crate::core::types::error::{Error, ErrorKind};
-use crate::core::types::keyspace::Keyspace;
-use crate::stores::config::{
-    CLIENT_PORT, ClusterOptions, Config, CrdtStoreOptions, EntryKind, HostAddress, RaftRole,
-    RaftStoreOptions,
-};
+use crate::network::protocol::{StoreKind, StoreRow, StoresQuery};
+use crate::stores::config::{ClusterOptions, Config, CrdtStoreOptions, EntryKind, RaftRole};
 use crate::stores::engine::Plimsoll;
 use crate::stores::store::{Backend, StoreHandle};
 
@@ -16,6 +17,8 @@ use crate::stores::store::{Backend, StoreHandle};
 pub struct OpenStore {
     pub engine: Plimsoll,
     pub store: StoreHandle,
+    /// Runs beside the command, so that it costs no round trip.
+    name_check: JoinHandle<Option<()>>,
 }
 
 impl OpenStore {
@@ -30,12 +33,17 @@ impl OpenStore {
         addresses: &[String],
         name: &str,
     ) -> Result<Self, Error> {
-        let (engine, id) = match addresses.is_empty() {
-            true => (open(&location.config).await?, name.to_owned()),
-            false => connect(location, addresses, name).await?,
-        };
-        let store = open_store(&engine, &id).await?;
-        Ok(Self { engine, store })
+        let mut opened = Self::open_in(open_engine(location, addresses).await?, name).await?;
+        if let Some((_, namespace)) = StoreKind::split(name).filter(|_| !addresses.is_empty()) {
+            opened.store = opened.store.with_id(&format!("cluster:{namespace}"));
+        }
+        Ok(opened)
+    }
+
+    pub async fn open_in(engine: Plimsoll, name: &str) -> Result<Self, Error> {
+        let store = open_store(&engine, name).await?;
+        let name_check = tokio::spawn(warn_of_namesake(engine.clone(), name.to_owned()));
+        Ok(Self { engine, store, name_check })
     }
 
     /// Warns if writes to this store are lost when the process ends.
@@ -60,10 +68,12 @@ impl OpenStore {
     /// Returns true for a `store.kv.crdt` whose only replica is in the memory of this process.
     fn is_only_in_this_process(&self) -> bool {
         let config = self.engine.config();
-        let entry = config.entry(self.store.id());
-        let is_volatile = entry.is_some_and(|entry| {
-            matches!(entry.kind(), EntryKind::CrdtStore(CrdtStoreOptions { durable: false, .. }))
-        });
+        let is_volatile = match config.entry(self.store.id()).map(|entry| entry.kind()) {
+            Some(kind) => {
+                matches!(kind, EntryKind::CrdtStore(CrdtStoreOptions { durable: false, .. }))
+            }
+            None => self.store.id().starts_with(StoreKind::Volatile.prefix()),
+        };
         // A client always talks to other nodes. A server is alone if it does not listen for
         // members.
         let is_alone = |cluster: &ClusterOptions| {
@@ -73,6 +83,7 @@ impl OpenStore {
     }
 
     pub async fn close(self) {
+        _ = tokio::time::timeout(Duration::from_secs(1), self.name_check).await;
         self.engine.close().await;
     }
 }
@@ -86,49 +97,52 @@ pub async fn open_store(engine: &Plimsoll, id: &str) -> Result<StoreHandle, Erro
         Err(error) if error.kind() == ErrorKind::NotFound => error,
         opened => return opened,
     };
-    Err(Error::invalid(format!("{}; for a namespace of KV, write kv:NAMESPACE", error.message())))
+    let is_built_in = engine
+        .config()
+        .entries()
+        .iter()
+        .any(|it| it.location().to_string().starts_with("built-in"));
+    let message = match error.message().strip_prefix("the ") {
+        Some(rest) if is_built_in => {
+            format!("the built-in {rest}; name others with --config, --folder or --cluster")
+        }
+        _ => error.message().to_owned(),
+    };
+    Err(Error::invalid(format!("{message}; for a namespace of KV, write kv:NAMESPACE")))
 }
 
-/// Opens an engine as a client of the cluster that `--cluster` names. Returns the engine and the id
-/// of its only store.
-///
-/// The user writes `NAMESPACE` for a `store.kv.raft`, and `crdt:NAMESPACE` or `crdt-durable:NAMESPACE` for a
-/// `store.kv.crdt`.
-async fn connect(
-    location: &LocationArgs,
-    addresses: &[String],
-    store: &str,
-) -> Result<(Plimsoll, String), Error> {
+/// Opens a client of the cluster at these addresses. Without any, opens the configuration.
+pub async fn open_engine(location: &LocationArgs, addresses: &[String]) -> Result<Plimsoll, Error> {
+    if addresses.is_empty() {
+        return open(&location.config).await;
+    }
     check_cluster(location)?;
-    let (namespace, crdt_durable) = match store.split_once(':') {
-        None => (store, None),
-        Some((CRDT, namespace)) => (namespace, Some(false)),
-        Some((CRDT_DURABLE, namespace)) => (namespace, Some(true)),
-        Some(_) => {
-            return Err(Error::invalid(format!(
-                "{store} is a store of a configuration; with --cluster, name a store by its \
-                 namespace: NAMESPACE for store.kv.raft, {CRDT}:NAMESPACE or \
-                 {CRDT_DURABLE}:NAMESPACE for store.kv.crdt; to use the configuration, leave out \
-                 --cluster and unset PLIMSOLL_CLUSTER"
-            )));
-        }
-    };
-    let keyspace = Keyspace::new(namespace)?;
+    let config = Config::for_cluster(&addresses.join(","), secret_file(&location.cluster)?)?;
+    Ok(Plimsoll::open(config).await?.as_actor(location.config.actor.to_actor()))
+}
 
-    // An engine needs a configuration, so build one with this client and one store.
-    let mut options = ClusterOptions::new("client", ".");
-    options.secret_file.clone_from(&location.cluster.secret_file);
-    options.raft.role = RaftRole::Client;
-    let addresses = addresses.iter().map(|address| HostAddress::parse(address, CLIENT_PORT));
-    options.membership.join_addrs = addresses.collect::<Result<_, _>>()?;
-    let id = format!("cluster:{namespace}");
-    let builder = Config::builder().cluster(options);
-    let builder = match crdt_durable {
-        None => builder.raft_store(&id, RaftStoreOptions { keyspace }),
-        Some(durable) => builder.crdt_store(&id, CrdtStoreOptions { keyspace, durable }),
+/// Warns if a name stands for a store that is not configured, while another store has that name too.
+async fn warn_of_namesake(engine: Plimsoll, name: String) -> Option<()> {
+    let (kind, namespace) = StoreKind::split(&name).filter(|_| engine.config().has_any_store)?;
+    let other_kind = if kind == StoreKind::Raft { StoreKind::Durable } else { StoreKind::Raft };
+    let rows = engine.stores(other_kind, &StoresQuery::Named(namespace.into())).await.ok()?;
+    let is_own = |row: &StoreRow| row.kind == kind && row.namespace == namespace;
+    if rows.iter().any(|row| is_own(row) && !row.id.is_empty()) {
+        return None;
+    }
+    let has_name =
+        |row: &StoreRow| row.namespace == namespace || row.id.split(':').nth(1) == Some(namespace);
+    let other = rows.iter().find(|row| has_name(row) && !is_own(row))?;
+    let other = if other.id.is_empty() {
+        format!("{}{namespace}", other.kind.prefix())
+    } else {
+        other.id.clone()
     };
-    let engine = Plimsoll::open(builder.build()?).await?;
-    Ok((engine.as_actor(location.config.actor.to_actor()), id))
+    let own = if kind == StoreKind::Raft { "Raft" } else { "CRDT" };
+    output::warning(&format!(
+        "{name} is a {own} store of its own, with other data than {other}; plimsoll stores lists all names"
+    ));
+    Some(())
 }
 
 /// Checks that `--cluster` comes with a secret file, and without `--config`.
@@ -143,7 +157,3 @@ pub fn check_cluster(location: &LocationArgs) -> Result<(), Error> {
          PLIMSOLL_CONFIG or PLIMSOLL_CLUSTER",
     ))
 }
-
-/// Prefix that selects a volatile CRDT store on the command line, as in `crdt:NAMESPACE`.
-const CRDT: &str = "crdt";
-const CRDT_DURABLE: &str = "crdt-durable";

@@ -286,7 +286,8 @@ pub fn print_config(config: &Config) {
             None => say!("cluster: {} alone", cluster.name),
         }
     }
-    say!("{} entries, no error", config.entries().len());
+    let count = config.entries().len();
+    say!("{count} {}, no error", if count == 1 { "entry" } else { "entries" });
 }
 
 /// Prints `true` or `false`, and returns the exit status for code 0 or 1 respectively.

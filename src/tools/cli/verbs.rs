@@ -273,7 +273,11 @@ fn parse_value(
 fn value_of_json(text: &[u8]) -> Result<(Value, Shape), Error> {
     let in_value =
         |error: Error| Error::invalid(error.message().to_owned()).context("the value of --json");
-    let value = payload::decode_shaped(text).map_err(in_value)?;
+    let value = payload::decode_shaped(text).map_err(in_value).map_err(|error| {
+        let is_word = text.first().is_some_and(u8::is_ascii_alphabetic) && text != b"null";
+        let advice = "; to store a string, leave out --json, or quote it: '\"hello\"'";
+        if is_word { Error::invalid(format!("{}{advice}", error.message())) } else { error }
+    })?;
     json::check_numbers(&String::from_utf8_lossy(text)).map_err(in_value)?;
     Ok(value)
 }

@@ -203,14 +203,22 @@ class Store:
         return Watch(self._store.current().watch(prefix, after).wait(), self._store.engine)
 
     def lock(
-        self, key: str, *, ttl: Seconds | None = None, wait: Seconds | None = None, clock_bound: Seconds | None = None
+        self,
+        key: str,
+        *,
+        ttl: Seconds | None = None,
+        wait: Seconds | None = None,
+        clock_bound: Seconds | None = None,
+        keep_after_crash: bool = False,
     ) -> Lock:
         """Waits until the key is free, and holds it as a lock that renews itself.
 
         The lock counts as held for `ttl` (default: 30) after each renewal. After `wait` (default: no limit), the call
         raises AlreadyExists. A client passes `clock_bound` if that of the cluster is greater than its own.
+
+        In a folder, the lock is free once this process has ended. Pass `keep_after_crash` if its children may work on.
         """
-        return Lock(self._store.for_write().lock(key, ttl, wait, clock_bound).wait(), self._store.engine, key)
+        return Lock(self._store.for_write().lock(key, ttl, wait, clock_bound, keep_after_crash).wait(), self._store.engine, key)
 
 
 class Watch(BaseWatch):

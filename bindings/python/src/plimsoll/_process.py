@@ -84,6 +84,9 @@ class ProcessEngine:
             assert self._native
             return self._native
 
+    def locks(self) -> "list[BaseLock]":
+        return [lock for reference in _locks.valuerefs() if (lock := reference()) and lock._engine is self]
+
     def close(self) -> "_native.Call[object] | None":
         if stand_in:
             return None
@@ -162,6 +165,7 @@ class BaseWatch:
 class BaseLock:
     def __init__(self, native: _native.Lock, engine: ProcessEngine, key: str) -> None:
         self._native = native
+        self._engine = engine
         self._key = key
         self._first_block = threading.Lock()
         self._token = native.token()
@@ -221,7 +225,7 @@ def _wait_for_closing() -> None:
 
 def _close_all() -> None:
     _native.begin_exit()
-    # A daemon thread may still do the work that a lock protects. Then the lock has to expire.
+    # A daemon thread may still do the work that a lock protects. Then the lock lasts at least as long as the process.
     if not any(thread.daemon and thread.ident not in own_threads for thread in threading.enumerate()):
         for lock_reference in _locks.valuerefs():
             if lock := lock_reference():

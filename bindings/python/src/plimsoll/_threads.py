@@ -52,12 +52,16 @@ def flush_log() -> None:
     if log and writing and writing.acquire(timeout=1):
         try:
             for is_error, line in log.take():
-                # As usual for a library, a program that has not set up logging sees nothing.
                 if "logging" in sys.modules:
                     import logging
 
                     if (logger := logging.getLogger("plimsoll")).hasHandlers():
                         logger.log(logging.ERROR if is_error else logging.WARNING, "%s", line)
+                        continue
+                # A program that has not set up logging sees only what concerns its own calls.
+                if line.startswith("plimsoll::call:") and sys.stderr:
+                    with suppress(OSError, ValueError):
+                        sys.stderr.write(f"warning: {line}\n")
         finally:
             writing.release()
 

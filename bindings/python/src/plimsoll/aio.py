@@ -12,6 +12,7 @@ import inspect
 import itertools
 import json
 import os
+import time
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, closing, suppress
@@ -26,6 +27,7 @@ from ._types import Change, Check, Delete, Entry, Info, Page, Put, steps
 
 __all__ = ["Engine", "Lock", "Store", "Watch", "connect", "open", "open_folder"]
 
+_CLEANUP_SECONDS = 10
 _T = TypeVar("_T")
 _Resource = TypeVar("_Resource", bound=AbstractAsyncContextManager[Any])
 
@@ -146,7 +148,15 @@ class Engine:
         return await _finish((await _in_thread(self._engine.current)).backup(file))
 
     async def close(self) -> None:
-        if call := self._engine.close():
+        try:
+            # `Task.cancel` only schedules the end of a task, which needs the engine to release its lock.
+            deadline = time.monotonic() + _CLEANUP_SECONDS
+            for lock in self._engine.locks():
+                while isinstance(lock, Lock) and lock._is_of_canceled_task() and time.monotonic() < deadline:
+                    await asyncio.sleep(0.005)
+        finally:
+            call = self._engine.close()
+        if call:
             await _finish(call)
 
     async def __aenter__(self) -> Engine:
@@ -266,12 +276,19 @@ class Store:
         return _Opening(watch())
 
     def lock(
-        self, key: str, *, ttl: Seconds | None = None, wait: Seconds | None = None, clock_bound: Seconds | None = None
+        self,
+        key: str,
+        *,
+        ttl: Seconds | None = None,
+        wait: Seconds | None = None,
+        clock_bound: Seconds | None = None,
+        keep_after_crash: bool = False,
     ) -> _Opening[Lock]:
         """Like `plimsoll.Store.lock`. Use it with `await` or `async with`."""
 
         async def lock() -> Lock:
-            return Lock(await _finish((await self._for_write()).lock(key, ttl, wait, clock_bound)), self._store.engine, key)
+            call = (await self._for_write()).lock(key, ttl, wait, clock_bound, keep_after_crash)
+            return Lock(await _finish(call), self._store.engine, key)._adopt()
 
         return _Opening(lock())
 
@@ -302,6 +319,20 @@ class Watch(BaseWatch):
 class Lock(BaseLock):
     """Like `plimsoll.Lock`, for `async with`."""
 
+    _task: weakref.ref[asyncio.Task[Any]] | None = None
+
+    def _adopt(self) -> Lock:
+        task = asyncio.current_task()
+        self._task = weakref.ref(task) if task else None
+        return self
+
+    def _is_of_canceled_task(self) -> bool:
+        task = self._task() if self._task else None
+        if not task or task.done() or task is asyncio.current_task() or self._native.is_inherited():
+            return False
+        # Python 3.10 does not tell. There, the task has only the engine's own short wait.
+        return bool(getattr(task, "cancelling", int)()) and self.is_held()
+
     async def lost(self, timeout: Seconds | None = None) -> Error | None:
         return await _finish(self._native.lost(timeout))
 
@@ -310,7 +341,7 @@ class Lock(BaseLock):
 
     async def __aenter__(self) -> Lock:
         self._enter()
-        return self
+        return self._adopt()
 
     async def __aexit__(self, exception_type: object, *rest: object) -> None:
         if self._native.is_inherited():

@@ -44,6 +44,8 @@ pub(super) struct Computers {
 pub(super) struct Kernel {
     /// Computer and number of each process that has ever run.
     processes: BTreeMap<ProcessId, (u8, u16)>,
+    /// Time at which each process has ended since the last loss of power, by its number.
+    pub ends: BTreeMap<i32, Duration>,
     /// Each computer has one data folder, and so one socket. The number tells it from earlier ones.
     sockets: BTreeMap<u8, (u64, UnboundedSender<TcpStream>)>,
     /// All computers sleep together. For its peers, one that sleeps alone is paused.
@@ -108,6 +110,8 @@ impl Computers {
         // Otherwise madsim would drop the tasks of a paused process here, in the caller's process.
         Handle::current().resume(process);
         Handle::current().kill(process);
+        let number = self.kernel().processes[&process].1;
+        self.kernel().ends.insert(number.into(), now());
         self.computer_of(process).is_some_and(|it| self.files(it).lock().close_all(process))
     }
 
@@ -125,6 +129,17 @@ fn ip_address(computer: u8, process_number: u16) -> IpAddr {
 impl System for Computers {
     fn process_id(&self) -> u32 {
         self.caller().1.into()
+    }
+
+    fn has_ended(&self, process_id: i32) -> bool {
+        self.kernel().ends.contains_key(&process_id)
+    }
+
+    fn client_of(&self, stream: &TcpStream) -> i32 {
+        match stream.local_addr().map(|it| it.ip()) {
+            Ok(IpAddr::V4(ip)) => i32::from(ip.to_bits() as u16),
+            _ => -1,
+        }
     }
 
     fn slept(&self) -> Duration {
@@ -154,11 +169,12 @@ impl System for Computers {
         socket: &Path,
     ) -> Result<Pin<Box<dyn Future<Output = Result<TcpStream>> + Send>>> {
         self.open(socket.parent().unwrap_or(socket))?;
-        let (computer, _) = self.caller();
+        let (computer, number) = self.caller();
+        let [high, low] = number.to_be_bytes();
         let backlog = self.kernel().sockets.get(&computer).filter(|it| !it.1.is_closed()).cloned();
         let (_, backlog) = backlog.ok_or(ErrorKind::ConnectionRefused)?;
         Ok(Box::pin(async move {
-            let pair = TcpListener::bind("127.0.0.1:0").await?;
+            let pair = TcpListener::bind((IpAddr::from([127, 1, high, low]), 0)).await?;
             let stream = TcpStream::connect(pair.local_addr()?).await?;
             backlog.send(pair.accept().await?.0).map_err(|_| ErrorKind::ConnectionRefused)?;
             Ok(stream)

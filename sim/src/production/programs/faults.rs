@@ -214,6 +214,7 @@ impl Faults {
 
     fn cut_power(&self, computer: u8, downtime: Duration) {
         self.seats_of(computer).into_iter().for_each(|seat| self.kill(seat, downtime));
+        self.shared.computers.kernel().ends.clear();
         let mut state = self.shared.lock();
         state.event_log.add(Some(computer), EventKind::Major, format_args!("loses power"));
         self.shared.computers.files(computer).lock().lose_power(state.rng.next());

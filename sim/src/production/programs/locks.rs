@@ -3,15 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use madsim::net::NetSim;
+use madsim::runtime::Handle;
 use madsim::time::{sleep, timeout};
-use plimsoll::{ErrorKind, Lock, LockOptions, StoreHandle, Ttl, Value};
+use plimsoll::{ErrorKind, Lock, LockOptions, Result, StoreHandle, Ttl, Value};
+use tokio::sync::oneshot;
 
 use super::ledger::RIVAL;
 use super::program::{Program, SECOND, each_second};
 use super::state::State;
 use crate::production::event_log::EventKind;
 use crate::production::meetings::StoreKind;
-use crate::production::runtime::{now, now_us};
+use crate::production::runtime::{now, now_us, spawn_in};
 use crate::promises::{LOCK_FOLLOWS_ITS_ENTRY, NO_LOCK_ENTRY_IS_LEFT, PROGRAMS_ARE_SERVED};
 
 const KEY: &str = "job";
@@ -29,7 +32,9 @@ impl Program {
         while !self.is_closing() {
             let (start, ttl) = (now(), SECOND + self.up_to(2_000));
             let wait = self.pick(&[Duration::ZERO, 2 * SECOND, Duration::MAX, Duration::MAX]);
-            let attempt = store.lock(KEY, LockOptions::default().ttl(ttl).wait(wait));
+            let options = LockOptions::default().ttl(ttl).wait(wait);
+            let attempt =
+                store.lock(KEY, options.keep_after_crash(ttl.as_millis().is_multiple_of(4)));
             let attempt = each_second(attempt, |_| self.check_has_to_wait(start));
             match timeout(self.up_to(self.pick(&[20, 40_000, 40_000])), attempt).await {
                 Ok(Ok(lock)) => self.hold(lock, ttl).await,
@@ -71,6 +76,66 @@ impl Program {
         }
     }
 
+    /// Two engines wait for a process that pauses, and then dies with a write that the node has not read yet.
+    pub(super) async fn inherit_a_lock(self) -> Result<()> {
+        let engines = [self.open_and_write().await?, self.open_and_write().await?];
+        let (program, holder) = (self.clone(), self.shared.computers.create_process(0));
+        let ((has_lock, token), (may_write, turn)) = (oneshot::channel(), oneshot::channel::<()>());
+        let work = async move {
+            let (_engine, store) = program.open_and_write().await?;
+            let lock = store.lock("inherited", LockOptions::default()).await?;
+            _ = has_lock.send(lock.token());
+            _ = turn.await;
+            store.set("guarded", "dead", None).await
+        };
+        spawn_in(holder, async { _ = work.await });
+        let token = token.await.map_err(|_| plimsoll::Error::internal("the holder has failed"))?;
+
+        let pause = SECOND + self.up_to(1_000);
+        let death = now() + pause;
+        let kill = async {
+            Handle::current().pause(holder);
+            sleep(pause).await;
+            NetSim::current().clog_link(holder, holder);
+            Handle::current().resume(holder);
+            drop(may_write);
+            sleep(SECOND / 50).await;
+            self.log(EventKind::Major, format_args!("kills the holder of a lock in a write"));
+            self.shared.computers.kill(holder);
+            sleep(self.up_to(500)).await;
+            NetSim::current().unclog_link(holder, holder);
+            Ok(())
+        };
+        let wait = async |store: &StoreHandle| -> Result<_> {
+            let lock = store.lock("inherited", LockOptions::default()).await?;
+            let acquired = now();
+            store.set("guarded", "next", None).await?;
+            sleep(SECOND).await;
+            let found = store.get("guarded").await?;
+            if acquired < death
+                || lock.token() <= token
+                || !lock.is_held()
+                || found != Some("next".into())
+            {
+                let details = format!(
+                    "the successor of token {token} has {lock:?} for a second, and finds {found:?}"
+                );
+                let witness = format_args!("program {} kills the holder", self.seat);
+                self.fail(LOCK_FOLLOWS_ITS_ENTRY.broken(details).witness(witness));
+            }
+            lock.release().await.map(|()| acquired)
+        };
+        let (first, second, ()) = tokio::try_join!(wait(&engines[0].1), wait(&engines[1].1), kill)?;
+        let delay = first.min(second).saturating_sub(death);
+        if delay > SECOND {
+            self.fail(
+                PROGRAMS_ARE_SERVED
+                    .broken(format!("the lock of a dead process stays taken for {delay:?}")),
+            );
+        }
+        Ok(())
+    }
+
     /// Holds a lock that only a quick takeover of the node keeps alive.
     async fn keep_short_lock(&self, store: &StoreHandle) {
         let (start, id) = (now(), self.shared.lock().next_number());
@@ -110,7 +175,10 @@ impl Program {
         let (changed_ms, entry) = (state.ledger.changed_ms(&ledger_key()), state.lock_value());
         let is_held = state.holders.values().any(|(_, value)| *value == entry);
         let is_orphan = entry.is_some() && !is_held && state.ledger.repeats(&ledger_key()) > 30;
-        let limit = if entry.is_some() { ENTRY_LIFE_MAX } else { REACTION_TIME };
+        let owner = entry.as_ref().and_then(|it| it.as_str()?.split('.').nth(1)?.parse().ok());
+        let end = owner.and_then(|it| self.shared.computers.kernel().ends.get(&it).copied());
+        let is_abandoned = end.is_some_and(|end| end + REACTION_TIME < now());
+        let limit = if entry.is_some() && !is_abandoned { ENTRY_LIFE_MAX } else { REACTION_TIME };
         let had_room = !state.was_full_since(now().saturating_sub(limit));
         drop(state);
         let unchanged = Duration::from_millis(self.shared.computers.true_ms() - changed_ms);

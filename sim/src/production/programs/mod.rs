@@ -166,6 +166,7 @@ impl Run {
         if !is_cluster {
             self.play(Program::list_and_watch).await?;
             self.play(Program::share_a_lock).await?;
+            self.play(Program::inherit_a_lock).await?;
             self.play(Program::take_things_away).await?;
             if rng.chance(250_000) {
                 self.play(Program::fill_the_disk).await?;

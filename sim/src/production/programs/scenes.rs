@@ -27,7 +27,7 @@ const POLICIES: &str = "
     policy: {effect: deny, actions: store.key.get, resources: '*', conditions: [{field: key, operator: matches, value: hidden}]}";
 
 impl Program {
-    async fn open_and_write(&self) -> Result<(Plimsoll, StoreHandle)> {
+    pub(super) async fn open_and_write(&self) -> Result<(Plimsoll, StoreHandle)> {
         let engine = Plimsoll::open(self.config()).await?;
         let store = engine.store("app:locks").await?;
         store.set("kept", true, None).await?;

@@ -73,6 +73,8 @@ pub(crate) async fn accept(
     timeout: Duration,
 ) -> Result<Connection, TransportError> {
     let file = stream.as_raw_fd();
+    #[cfg(simulated)]
+    let file = crate::adapters::system::current().map_or(file, |it| it.client_of(&stream));
     let (reader, writer) = split(stream);
     Ok(handshake::respond(reader, writer, &secret, greeting, timeout).await?.marked(file))
 }

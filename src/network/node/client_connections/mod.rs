@@ -35,6 +35,7 @@ use super::driver_inbox::Ticket;
 use super::handle::{NodeHandle, PublishedState};
 use super::metrics::ConnectionKind;
 use super::owned_task::OwnedTask;
+use super::presence::Presence;
 use super::replica_driver::ClusterMembers;
 use super::replica_requests;
 use crate::adapters::transport::{Arrival, FrameReceiver, FrameSender, RECEIPTS_FORMAT};
@@ -66,9 +67,11 @@ pub(super) async fn serve(
     node: NodeHandle,
     members: Option<tokio::sync::watch::Receiver<ClusterMembers>>,
     sender: FrameSender,
-    receiver: FrameReceiver,
+    mut receiver: FrameReceiver,
     closing: impl Future,
 ) {
+    let socket = receiver.mark.as_ref().map_or(-1, |mark| mark.0);
+    let Some(visit) = node.presences.enter(socket) else { return };
     // The metrics count this connection as open until we return.
     let metrics = Arc::clone(&node.metrics);
     let _gauge_guard = metrics.track_open_connection(ConnectionKind::FromClient);
@@ -76,13 +79,13 @@ pub(super) async fn serve(
     // We receive requests and send responses concurrently, with a queue of responses in between.
     let (response_queue, queued_responses) = ResponseQueue::new(receiver.format == FIRST_FORMAT);
     let (quick, results) = QuickRequests::new(&node);
-    let connection = ClientConnection::new(node.clone(), &quick, response_queue.clone());
+    let connection = ClientConnection::new(node.clone(), &quick, response_queue.clone(), &visit.0);
 
     // As soon as either direction ends, we drop the other one. That closes the connection and
     // aborts all requests that are still running.
     tokio::select! {
         biased;
-        () = connection.receive_requests(receiver, closing) => {}
+        () = connection.receive_requests(&mut receiver, closing) => {}
         () = quick.respond(results, response_queue) => {}
         () = send_responses(sender, queued_responses, &node, members) => {}
     }
@@ -98,6 +101,7 @@ struct RequestPermits {
 struct ClientConnection<'a, 'node> {
     quick: &'a QuickRequests<'node>,
     quick_count: u64,
+    presence: &'a Arc<Presence>,
     node: Arc<NodeHandle>,
     responses: ResponseQueue,
     /// Limits the number of concurrent requests, not counting watches.
@@ -134,11 +138,17 @@ impl Drop for FinishGuard {
 }
 
 impl<'a, 'node> ClientConnection<'a, 'node> {
-    fn new(node: NodeHandle, quick: &'a QuickRequests<'node>, responses: ResponseQueue) -> Self {
+    fn new(
+        node: NodeHandle,
+        quick: &'a QuickRequests<'node>,
+        responses: ResponseQueue,
+        presence: &'a Arc<Presence>,
+    ) -> Self {
         let (finished_sender, finished_receiver) = mpsc::unbounded_channel();
         Self {
             quick,
             quick_count: 0,
+            presence,
             node: Arc::new(node),
             responses,
             request_permits: Arc::new(Semaphore::new(limit!(CLIENT_REQUESTS_MAX))),
@@ -151,7 +161,7 @@ impl<'a, 'node> ClientConnection<'a, 'node> {
     }
 
     /// Receives requests until the connection ends.
-    async fn receive_requests(mut self, mut receiver: FrameReceiver, closing: impl Future) {
+    async fn receive_requests(mut self, receiver: &mut FrameReceiver, closing: impl Future) {
         let mut closing = pin!(closing);
         // Returning closes the connection.
         let mut silence = pin!(sleep_until(Instant::now() + SILENCE_TIMEOUT));
@@ -195,7 +205,7 @@ impl<'a, 'node> ClientConnection<'a, 'node> {
     }
 
     /// Answers the running requests, and tells the client that it may send the others elsewhere.
-    async fn say_goodbye(&self, mut receiver: FrameReceiver, keeps_node: impl Sized) {
+    async fn say_goodbye(&self, receiver: &mut FrameReceiver, keeps_node: impl Sized) {
         let _all_permits =
             self.request_permits.acquire_many(limit!(CLIENT_REQUESTS_MAX) as u32).await;
         drop(keeps_node);
@@ -293,6 +303,7 @@ impl<'a, 'node> ClientConnection<'a, 'node> {
             responses: self.responses.clone(),
             id,
             deadline,
+            _presence: Arc::clone(self.presence),
         };
 
         // When dropped, this guard notifies the connection that the task has ended.
@@ -314,6 +325,7 @@ struct RunningRequest {
     responses: ResponseQueue,
     id: u64,
     deadline: Instant,
+    _presence: Arc<Presence>,
 }
 
 impl RunningRequest {
@@ -335,6 +347,13 @@ impl RunningRequest {
                 Ok(watch(self, &keyspace, &prefix, after).await)
             }
             ClientRequest::Status => self.status().await,
+            ClientRequest::Settle => {
+                Box::pin(self.node.settle(time_left(self.deadline))).await.map(ClientResponse::Has)
+            }
+            ClientRequest::Stores(query) => {
+                let rows = Box::pin(self.node.stores(query, time_left(self.deadline))).await;
+                Ok(rows.map_or_else(ClientResponse::Error, ClientResponse::Stores))
+            }
             ClientRequest::Change(member_changes) => {
                 self.change_cluster(Request::Change(member_changes)).await
             }

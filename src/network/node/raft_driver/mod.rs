@@ -458,6 +458,11 @@ impl RunningMember {
                 Input::Status(response_sender) => {
                     let _ = response_sender.send(self.detailed_status(now));
                 }
+                Input::OpenRequests(sender) => {
+                    let end = self.next_request_id();
+                    let start = self.response_senders.keys().next().copied().unwrap_or(end);
+                    _ = sender.send((self.node.members().len() == 1).then_some(start..end));
+                }
                 Input::HandOver(done) => self.start_handover(Some(done)),
 
                 // The node cannot run without its CRDT replicas.

@@ -3,6 +3,7 @@
 //! While nobody serves the data folder, reads use its files. They take no lock and create no data.
 
 mod admin;
+mod names;
 mod watch;
 
 use std::sync::Arc;
@@ -16,8 +17,9 @@ use super::node_options::replica_options;
 use super::supervised::{Call, PATIENCE, SupervisedNode};
 use crate::core::kv::{SessionId, SessionStamp};
 use crate::core::policy::Rights;
+use crate::core::raft::log_time::LeaderClock;
 use crate::core::supervisor::Role;
-use crate::core::types::clock::UnixMillis;
+use crate::core::types::clock::{Clock as _, UnixMillis};
 use crate::core::types::entry::{
     Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Version,
 };
@@ -26,7 +28,7 @@ use crate::core::types::keyspace::Keyspace;
 use crate::core::types::value::{Shape, Value};
 use crate::network::node::{SavedMachine, read_machine, read_replica};
 use crate::stores::store::{
-    CrdtStore, Info, RaftStore, ResolvedWrite, SavedStore, Store, Watch, WatchQuery,
+    CrdtStore, Info, RaftStore, RawWallClock, ResolvedWrite, SavedStore, Store, Watch, WatchQuery,
 };
 
 #[derive(Clone)]
@@ -89,6 +91,8 @@ impl ReplicatedStore {
                 match saved {
                     SavedMachine::Unfounded => self.node.is_standalone().then_some(Source::Empty),
                     SavedMachine::Whole(machine) => {
+                        self.node
+                            .warn_if_ahead(LeaderClock::resume(&machine, RawWallClock.now()).1);
                         Some(Source::Files(SavedStore::Raft(machine, keyspace)))
                     }
                     SavedMachine::Shared => None,
@@ -206,6 +210,12 @@ impl Store for ReplicatedStore {
             }
         };
         self.reading(read).await
+    }
+
+    async fn settle(&self) -> Result<bool> {
+        let call = self.node.call(self.node.role_of_writes()).await?;
+        let result = call.route.session().access().settle(PATIENCE).await;
+        call.finish(result).await
     }
 
     async fn time_of_day(&self) -> Result<Option<UnixMillis>> {

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{ReplicatedStore, Source};
@@ -16,7 +17,7 @@ use crate::core::supervisor::Role;
 use crate::core::types::clock::Clock as _;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Change, Shapes, Version};
-use crate::core::types::error::{ErrorKind, Result};
+use crate::core::types::error::{Error, ErrorKind, Result};
 use crate::stores::engine::node::OpenNode;
 use crate::stores::engine::node_folders::is_disk_failure;
 use crate::stores::engine::supervised::PATIENCE;
@@ -40,6 +41,8 @@ struct Request {
     store: ReplicatedStore,
     query: WatchQuery,
     rights: Rights,
+    /// Why the next source is not open yet.
+    last_failure: watch::Sender<String>,
 }
 
 struct Following {
@@ -73,8 +76,12 @@ pub(super) async fn start(
     query: &WatchQuery,
     rights: &Rights,
 ) -> Result<Watch> {
-    let mut request =
-        Request { store: store.clone(), query: query.clone(), rights: rights.clone() };
+    let mut request = Request {
+        store: store.clone(),
+        query: query.clone(),
+        rights: rights.clone(),
+        last_failure: watch::Sender::default(),
+    };
     let current = Current::Open(request.open().await?);
     // Only a source without data has no position.
     request.query.after.get_or_insert(Version::BEGINNING);
@@ -108,8 +115,12 @@ impl Request {
     async fn reopen(self) -> Result<Opened> {
         let after = self.query.after.unwrap_or(Version::BEGINNING);
         let mut first_disk_failure = None;
+        let record = |error: &Error| _ = self.last_failure.send_replace(error.message().to_owned());
+        record(
+            &self.store.node.explain(None, Error::unavailable("no node serves the data folder")),
+        );
         loop {
-            match self.open().await {
+            match self.open().await.inspect_err(record) {
                 Ok((source, _)) if source.position().is_none() && after != Version::BEGINNING => {
                     return Err(self
                         .store
@@ -172,6 +183,15 @@ impl ChangeSource for Following {
             Current::Open((source, _)) => source.position(),
             Current::Opening(_) => self.request.query.after,
         }
+    }
+
+    fn obstacle(&self) -> Option<String> {
+        let (source, route) = match &self.current {
+            Current::Open(opened) => opened,
+            Current::Opening(_) => return Some(self.request.last_failure.borrow().clone()),
+        };
+        let cause = Error::unavailable(source.obstacle()?);
+        Some(self.request.store.node.explain(route.as_deref(), cause).message().to_owned())
     }
 
     fn shapes(&self) -> Shapes {

@@ -5,7 +5,7 @@
 
 mod task;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
@@ -20,7 +20,9 @@ use crate::core::crdt::Replica;
 use crate::core::supervisor::{Calls, PATIENCE_MS, Phase, Role, Supervisor};
 use crate::core::types::error::{Error, ErrorKind, Result};
 use crate::network::node::SavedMachine;
+use crate::network::protocol::StoreRow;
 use crate::stores::config::{ClusterOptions, Config, RaftRole};
+use crate::stores::store::warning::warn_caller;
 
 /// Time for which a call waits for a takeover.
 pub(super) const PATIENCE: Duration = Duration::from_millis(PATIENCE_MS);
@@ -43,6 +45,9 @@ pub(super) struct SupervisedNode {
     cluster_client: OnceLock<Arc<OpenNode>>,
     pub saved_machine: FolderCache<SavedMachine>,
     pub saved_replica: FolderCache<Option<Replica>>,
+    /// The stores in the configuration of the nodes, as a client has last learned them.
+    pub stores_of_cluster: watch::Sender<Vec<StoreRow>>,
+    clock_warning: Once,
 }
 
 struct State {
@@ -90,6 +95,8 @@ impl NodeOwner {
             cluster_client: OnceLock::new(),
             saved_machine: FolderCache::new(folders.raft_dir),
             saved_replica: FolderCache::new(folders.crdt_dir),
+            stores_of_cluster: watch::Sender::default(),
+            clock_warning: Once::new(),
         };
         Some(Self { node: Arc::new(node), lent: Default::default() })
     }
@@ -226,6 +233,22 @@ impl SupervisedNode {
         cause.into_iter().chain(is_member.then(|| advice.to_owned())).fold(error, Error::context)
     }
 
+    /// Warns once if the log time of a folder is ahead, because then time counts only while a node runs.
+    pub fn warn_if_ahead(&self, lag_ms: i64) {
+        let (raft, lead) =
+            (&self.options().raft, Duration::from_millis(lag_ms.min(0).unsigned_abs()));
+        if lead > raft.clock_bound && self.is_standalone() {
+            self.clock_warning.call_once(|| {
+                warn_caller(&format!(
+                    "the data in {} is {} s ahead of the clock, so entries and locks can expire that \
+                     much too late; if the clock is right now, stop its programs and run plimsoll repair-clock",
+                    raft.data_dir.display(),
+                    lead.as_secs()
+                ));
+            });
+        }
+    }
+
     /// Returns true if neither this process nor another one has written.
     pub fn is_unused(&self) -> bool {
         let has_written = self.state.borrow().supervisor.role().is_some();
@@ -351,6 +374,7 @@ impl Call<'_> {
     pub async fn finish<T>(self, result: Result<T>) -> Result<T> {
         let node = self.node;
         let result = result.map_err(|error| node.explain(Some(&self.route), error));
+        node.warn_if_ahead(self.route.session().access().lag_ms());
         drop(self);
         if node.state.borrow().is_leaving() {
             _ = boxed(timeout(PATIENCE, node.until(|state| !state.is_leaving()))).await;

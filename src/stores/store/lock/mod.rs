@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use super::lock_lines::Member;
 use super::{Backend, StoreHandle};
 use crate::adapters::boot_clock::Stopwatch;
+use crate::adapters::process_end::Witness;
 use crate::core::lock::{End, Holder, Obstacle, Phase, entry_ttl_ms};
 use crate::core::types::entry::{Key, Ttl};
 use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
@@ -35,6 +36,9 @@ pub struct LockOptions {
     clock_bound: Option<Duration>,
     /// Time that the holder needs to stop its work after a loss. The entry lives that much longer.
     pub(crate) time_to_stop: Duration,
+    /// True if other processes do the work, and a supervisor records their end.
+    pub(crate) has_job: bool,
+    keep_after_crash: bool,
 }
 
 impl Default for LockOptions {
@@ -44,6 +48,8 @@ impl Default for LockOptions {
             wait: Duration::MAX,
             clock_bound: None,
             time_to_stop: Duration::ZERO,
+            has_job: false,
+            keep_after_crash: false,
         }
     }
 }
@@ -68,12 +74,20 @@ impl LockOptions {
         self.clock_bound = Some(clock_bound);
         self
     }
+
+    /// Keeps the lock taken until it expires if this process ends without a release.
+    ///
+    /// By default, a folder without peers passes such a lock on at once, even if children of the process still work.
+    pub const fn keep_after_crash(mut self, keep: bool) -> Self {
+        self.keep_after_crash = keep;
+        self
+    }
 }
 
 impl StoreHandle {
     /// Waits until the key is free, and holds it as a lock until the guard is released or dropped.
     ///
-    /// The wait goes on while the store is unavailable. If the future is dropped, the lock removes
+    /// The wait goes on while the store is unavailable, and warns once. If the future is dropped, the lock removes
     /// in the background what it may have written.
     ///
     /// ```
@@ -138,8 +152,13 @@ impl StoreHandle {
         Ok((ttl_ms, entry_ttl.expect("the ttl has a minimum")))
     }
 
+    /// Returns this process, if the locks of this store name their processes.
+    pub(crate) fn witness(&self) -> Option<&Witness> {
+        self.lock_context.witness.as_ref().filter(|_| self.backend() == Backend::KvRaft)
+    }
+
     /// Starts to acquire a lock.
-    pub(crate) fn start_lock(&self, key: &str, options: &LockOptions) -> Result<Attempt> {
+    fn start_lock(&self, key: &str, options: &LockOptions) -> Result<Attempt> {
         let start = || {
             let (store, key) = self.for_lock(key)?;
             let context = &self.lock_context;
@@ -151,7 +170,12 @@ impl StoreHandle {
                 return Err(Error::invalid("a lock needs a tokio runtime, in which it is renewed"));
             }
             let holder = Holder::new(ttl_ms, entry_ttl.as_ms(), milliseconds(options.wait));
-            let state = watch::Sender::new(State { holder, error: None, is_closed: false });
+            let state = watch::Sender::new(State {
+                holder,
+                error: None,
+                meets_data: false,
+                is_closed: false,
+            });
             let mut id = [0; 16];
             getrandom::fill(&mut id).map_err(|error| {
                 Error::internal(format!("the system has no random numbers: {error}"))
@@ -291,11 +315,11 @@ impl fmt::Debug for Lock {
 }
 
 /// The caller's end of a lock that may not be acquired yet. Dropping it releases the lock.
-pub(crate) struct Attempt(Arc<Shared>);
+struct Attempt(Arc<Shared>);
 
 impl Attempt {
     /// Waits until the lock is held, or the holder gives up.
-    pub(crate) async fn acquired(self) -> Result<Lock> {
+    async fn acquired(self) -> Result<Lock> {
         let token = self.0.wait_for(|state, now_ms| match state.holder.phase(now_ms) {
             Phase::Waiting => None,
             Phase::Held { token } if !state.is_closed => Some(Ok(token)),
@@ -305,20 +329,6 @@ impl Attempt {
             }
         });
         Ok(Lock { token: token.await?, key: self.0.key.clone(), backing: Backing::Task(self) })
-    }
-
-    /// Returns a future that yields the error of the store if the attempt has to wait for the store.
-    #[cfg(feature = "cli")]
-    pub(crate) fn failure(&self) -> impl Future<Output = Error> + use<> {
-        let shared = Arc::clone(&self.0);
-        async move {
-            let failure = |state: &mut State, now_ms| match state.holder.obstacle() {
-                Some(Obstacle::Taken) | None => None,
-                _ if state.holder.phase(now_ms) != Phase::Waiting => None,
-                Some(obstacle) => Some(state.obstacle_error(&shared.key, obstacle)),
-            };
-            shared.wait_for(failure).await
-        }
     }
 
     /// Releases the lock. Returns true if its entry is gone in time.
@@ -351,6 +361,8 @@ struct State {
     holder: Holder,
     /// Error of the last call, or None if it has succeeded.
     error: Option<Error>,
+    /// True if the last read has found an entry that no lock has written.
+    meets_data: bool,
     /// True if the engine has closed before the lock was released.
     is_closed: bool,
 }
@@ -423,8 +435,12 @@ impl State {
         Some(error.with_detail("reason", reason).with_retryable(false))
     }
 
-    fn obstacle_error(&self, key: &Key, obstacle: Obstacle) -> Error {
-        let error = match (obstacle, &self.error) {
+    fn cause(&self, obstacle: Obstacle) -> Error {
+        match (obstacle, &self.error) {
+            (Obstacle::Taken, _) if self.meets_data => Error::already_exists(
+                "its key holds data that is not a lock; give the lock a key of its own",
+            )
+            .with_detail("reason", "not_a_lock"),
             (Obstacle::Taken, _) => Error::already_exists("someone else holds it"),
             (Obstacle::SlowStore, _) => {
                 Error::timeout("a write takes more than half of the ttl; set a longer ttl")
@@ -439,7 +455,11 @@ impl State {
             }
             (Obstacle::Failure, Some(error)) => error.clone(),
             (Obstacle::Failure, None) => Error::timeout("the store did not answer in time"),
-        };
+        }
+    }
+
+    fn obstacle_error(&self, key: &Key, obstacle: Obstacle) -> Error {
+        let error = self.cause(obstacle);
         let may_have_entry = obstacle != Obstacle::Taken && !self.holder.is_cleaned_up();
         let outcome = match error.kind() {
             ErrorKind::Timeout

@@ -1,19 +1,27 @@
 //! The task of a lock: it makes the calls that the holder asks for, and keeps its line informed.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
 use super::{LockOptions, Shared};
 #[cfg(feature = "sql")]
 use crate::adapters::sql::lanes::Lane;
-use crate::core::lock::{Answer, End, Phase, Request};
+use crate::core::lock::{Answer, End, Obstacle, Phase, Proof, Request};
 use crate::core::types::clock::Clock as _;
 use crate::core::types::entry::{Condition, Entry, PutOptions};
 use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
 use crate::core::types::value::Value;
-use crate::stores::store::lock_lines::{Member as _, Ticket, has_lost_folder};
+use crate::stores::store::lock_lines::{Member as _, Ticket, has_lost_folder, lock_value};
+use crate::stores::store::warning::warn_caller;
 use crate::stores::store::{Backend, RawWallClock, ResolvedWrite, StoreHandle};
+
+/// Time between two looks of a waiter at the process of the holder.
+const OWNER_PERIOD: Duration = Duration::from_millis(200);
+/// Time in which a task that was canceled just before its engine closes can release its lock.
+const CLOSE_GRACE: Duration = Duration::from_millis(250);
 
 struct Task {
     shared: Arc<Shared>,
@@ -51,6 +59,10 @@ impl Task {
     /// Returns when the engine closes, unless the holder first has to remove its entry.
     async fn end_with_engine(&self, is_closing: &mut watch::Receiver<bool>) {
         let is_closing = is_closing.wait_for(|is_closing| *is_closing).await.is_ok();
+        let has_ended = self.shared.wait_for(|state, now_ms| {
+            (!matches!(state.holder.phase(now_ms), Phase::Held { .. })).then_some(())
+        });
+        _ = timeout(CLOSE_GRACE, has_ended).await;
         let ends_now = is_closing
             && self.shared.update(|state, now_ms| match state.holder.phase(now_ms) {
                 // The caller may still be working, so the entry stays until it expires.
@@ -75,16 +87,23 @@ impl Task {
         // The error that identifies the write whose outcome is unknown.
         let mut in_doubt = None;
         let mut value = Value::from(self.shared.name());
+        let witness = self.store.witness().filter(|_| !self.options.keep_after_crash);
+        let label = witness.map(|it| it.label(self.options.has_job)).unwrap_or_default();
+        let mut has_warned = false;
         loop {
             let request = self.shared.wait_for(|state, now_ms| state.holder.poll(now_ms)).await;
-            if request == Request::Put(Condition::Absent) {
-                value = self.ticket.claim(self.shared.name());
+            if matches!(request, Request::Put(_)) && !self.shared.state.borrow().holder.has_entry()
+            {
+                value = (self.ticket.claim(self.shared.name()) + &label).into();
             }
             let read_since_ms = (request == Request::Read).then(|| self.shared.now_ms());
             let call = self.call(request, &value, in_doubt.as_ref());
             #[cfg(feature = "sql")]
             let call = self.in_lane(request, call);
-            let (answer, entry, error) = match call.await {
+            let mut result = call.await;
+            let read_ms = read_since_ms.map(|it| self.shared.now_ms().saturating_sub(it));
+            let proof = self.prove(&mut result, &value).await;
+            let (answer, entry, error) = match result {
                 Ok((answer, entry)) => (answer, entry, None),
                 Err(error) => match answer_for_error(request, &error) {
                     Answer::Rejected => (Answer::Rejected, None, None),
@@ -99,17 +118,57 @@ impl Task {
                 if answer != Answer::Unresolvable {
                     state.error = error;
                 }
-                state.holder.answer(now_ms, answer);
+                state.meets_data = entry.as_ref().is_some_and(|it| lock_value(it).is_none());
+                state.holder.answer_with_proof(now_ms, answer, proof);
             });
+            has_warned = has_warned || self.warn_of_obstacle();
             if entry.is_some() || matches!(answer, Answer::Absent | Answer::Deleted) {
-                self.ticket.report(
-                    entry.as_ref(),
-                    read_since_ms.map(|it| self.shared.now_ms().saturating_sub(it)),
-                );
+                self.ticket.report(entry.as_ref(), read_ms);
             }
             // A memory store answers at once, so nothing else would make this loop yield.
             tokio::task::yield_now().await;
         }
+    }
+
+    /// Returns what is certain about the owner of an entry that a waiter has read.
+    ///
+    /// The last writes of an owner that has ended can include a renewal, so a new read replaces the result.
+    async fn prove(&self, result: &mut Result<(Answer, Option<Entry>)>, value: &Value) -> Proof {
+        let phase = self.shared.state.borrow().holder.phase(self.shared.now_ms());
+        let (Ok((Answer::Present { .. }, Some(entry))), Some(witness), Phase::Waiting) =
+            (&*result, self.store.witness(), phase)
+        else {
+            return Proof::None;
+        };
+        if !lock_value(entry).is_some_and(|it| witness.proves_end(it)) {
+            return Proof::None;
+        }
+        let abandoned = entry.value.clone();
+        *result = match self.store.unchecked().settle().await {
+            Ok(true) => Box::pin(self.call(Request::Read, value, None)).await,
+            Ok(false) => return Proof::Ended,
+            Err(error) => Err(error),
+        };
+        match result {
+            Ok((_, Some(entry))) if entry.value == abandoned => Proof::Settled,
+            _ => Proof::None,
+        }
+    }
+
+    /// Warns and returns true if the lock waits for anything but a holder.
+    fn warn_of_obstacle(&self) -> bool {
+        let cause = self.shared.update(|state, now_ms| {
+            let obstacle = state.holder.obstacle().filter(|obstacle| match obstacle {
+                Obstacle::Taken => state.meets_data,
+                Obstacle::Failure => state.error.is_some(),
+                Obstacle::SlowStore => true,
+            })?;
+            (state.holder.phase(now_ms) == Phase::Waiting).then(|| state.cause(obstacle))
+        });
+        let Some(cause) = cause else { return false };
+        let (id, cause) = (self.store.id(), cause.message());
+        warn_caller(&format!("a lock in {id} is not acquired: {cause}; trying again"));
+        true
     }
 
     /// Lets the calls that keep a lock in an SQL store pass all others.
@@ -131,7 +190,7 @@ impl Task {
             _ if self.store.backend() != Backend::Sql => call.await,
             (Request::Read, Some(ms), _) => {
                 let call = Lane::Polling.scope(call);
-                let result = tokio::time::timeout(std::time::Duration::from_millis(ms), call).await;
+                let result = timeout(Duration::from_millis(ms), call).await;
                 result.map_err(|_| Error::timeout("the store is busy").with_retryable(true))?
             }
             (Request::Put(Condition::Version(_)), ..) | (.., Phase::Held { .. }) => {
@@ -191,15 +250,28 @@ impl Task {
     async fn stand_in_line(&self) {
         // The first attempt needs no watch, and must not wait for one.
         let has_tried = self.shared.wait_for(|state, now_ms| match state.holder.phase(now_ms) {
+            Phase::Waiting if self.options.wait.is_zero() => None,
             Phase::Waiting => state.holder.obstacle().map(|_| true),
             phase => Some(matches!(phase, Phase::Held { .. })),
         });
         if has_tried.await {
             self.ticket.watch();
         }
-        self.shared
-            .wait_for(|state, now_ms| (state.holder.phase(now_ms) != Phase::Waiting).then_some(()))
-            .await;
+        let wait = self
+            .shared
+            .wait_for(|state, now_ms| (state.holder.phase(now_ms) != Phase::Waiting).then_some(()));
+        let look_at_owners = async {
+            while let Some(witness) = self.store.witness() {
+                sleep(OWNER_PERIOD).await;
+                self.ticket.look_at_owner(witness);
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            () = wait => {}
+            () = look_at_owners => {}
+        }
         self.ticket.stop_waiting();
         std::future::pending().await
     }

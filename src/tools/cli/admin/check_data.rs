@@ -17,21 +17,24 @@ use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::RESTORED_TOKEN_MAX;
 use crate::core::types::quote::{shell_path, shell_word};
 use crate::network::node::{RandomNumbers, storage_error};
+use crate::stores::config::Config;
 use crate::stores::store::RawWallClock;
-use crate::tools::cli::Exit;
-use crate::tools::cli::args::FolderArgs;
 use crate::tools::cli::args::{CheckDataArgs, TokenArgs};
 use crate::tools::cli::output::{say, warning};
+use crate::tools::cli::{Exit, load_config};
 
 /// More revisions than fit into a log that a node can load.
 const HIDDEN_REVISIONS: u64 = 1 << 32;
 
 /// Runs `plimsoll check-data`.
 pub fn check_data(args: &CheckDataArgs) -> Result<Exit> {
-    let config = FolderArgs { data_folder: None }
-        .or_config(args.config.as_deref().filter(|_| args.folder.is_none()))?;
+    let folder = args.folder.as_ref().or(args.option.data_folder.as_ref());
+    let config = match folder {
+        Some(_) => Config::builtin("."),
+        None => load_config(&args.option, args.config.as_deref())?,
+    };
     let cluster = cluster_of(&config)?;
-    let data_dir = args.folder.as_ref().unwrap_or(&cluster.raft.data_dir);
+    let data_dir = folder.unwrap_or(&cluster.raft.data_dir);
     let (raft_dir, crdt_dir) = (raft_folder(data_dir), replica_folder(data_dir));
     if is_unused(&raft_dir) && is_unused(&crdt_dir) {
         return Err(Error::invalid(format!(

@@ -17,7 +17,7 @@ pub use restore::{recover, restore};
 pub use status::status;
 
 use super::args::{ClusterArgs, NodesArgs, is_set};
-use super::secret_file;
+use super::{load_config, secret_file};
 use crate::adapters::transport::Secret;
 use crate::core::types::error::{Error, Result};
 use crate::network::client::{Client, ClientOptions};
@@ -43,7 +43,7 @@ fn config_of(args: &NodesArgs) -> Result<Option<Config>> {
         (None, true) if args.cluster.secret_file.is_some() && !is_set("PLIMSOLL_SECRET_FILE") => {
             Ok(None)
         }
-        (path, true) => args.folder.or_config(path.as_deref()).map(Some),
+        (path, true) => load_config(&args.folder, path.as_deref()).map(Some),
     }
 }
 

@@ -30,9 +30,9 @@ use crate::network::node::{
 use crate::network::protocol::Phase;
 use crate::stores::config::ClusterOptions;
 use crate::stores::store::RawWallClock;
-use crate::tools::cli::Exit;
 use crate::tools::cli::args::RepairClockArgs;
 use crate::tools::cli::output::say;
+use crate::tools::cli::{Exit, load_config};
 
 const CONCURRENT_WRITES: usize = 64;
 
@@ -48,7 +48,7 @@ struct FutureReplica {
 
 /// Runs `plimsoll repair-clock`.
 pub async fn repair_clock(args: RepairClockArgs) -> Result<Exit> {
-    let config = args.folder.or_config(args.config.as_deref())?;
+    let config = load_config(&args.folder, args.config.as_deref())?;
     let cluster = cluster_of(&config)?;
     let data_dir = &cluster.raft.data_dir;
     if is_unused(&raft_folder(data_dir)) {

@@ -17,14 +17,14 @@ use crate::network::node::{
 };
 use crate::stores::config::RaftRole;
 use crate::stores::store::RawWallClock;
-use crate::tools::cli::Exit;
 use crate::tools::cli::args::{RecoverArgs, RestoreArgs, TokenArgs};
 use crate::tools::cli::input::read_file;
 use crate::tools::cli::output::{progress, say};
+use crate::tools::cli::{Exit, load_config};
 
 /// Runs `plimsoll restore`: creates the data directory of a node from a backup.
 pub fn restore(args: &RestoreArgs) -> Result<Exit> {
-    let config = args.folder.or_config(args.config.as_deref())?;
+    let config = load_config(&args.folder, args.config.as_deref())?;
     let cluster = cluster_of(&config)?;
     if cluster.raft.role == RaftRole::Client {
         return Err(Error::invalid("the configuration is that of a client; name that of a node"));

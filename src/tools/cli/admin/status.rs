@@ -202,7 +202,9 @@ fn status_row(response: &NodeResponse, newest_commit: u64) -> Vec<String> {
     let node = match &response.status {
         Ok(node) => node,
         Err(error) => {
-            return vec![address, "?".to_owned(), format!("unreachable: {}", error.message())];
+            let why = error.message().trim_start_matches("no connection to ");
+            let why = why.trim_start_matches(&format!("{address}: "));
+            return vec![address, "?".to_owned(), format!("unreachable: {why}")];
         }
     };
     let Phase::Member(member) = &node.phase else {

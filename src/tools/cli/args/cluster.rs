@@ -54,7 +54,7 @@ pub struct StatusArgs {
 #[derive(Debug, Args)]
 pub struct NodesArgs {
     /// The configuration. Without it and without --cluster, the data is in .plimsoll/
-    #[arg(long, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
+    #[arg(long, help_heading = super::LOCATION, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
     pub config: Option<PathBuf>,
     #[command(flatten)]
     pub folder: super::FolderArgs,
@@ -126,7 +126,7 @@ pub struct RestoreArgs {
     pub file: PathBuf,
     /// The configuration of the first node of the new cluster. Its data directory must be empty.
     /// Without it, the data goes to .plimsoll/
-    #[arg(long, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
+    #[arg(long, help_heading = super::LOCATION, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
     pub config: Option<PathBuf>,
     #[command(flatten)]
     pub folder: super::FolderArgs,
@@ -138,10 +138,12 @@ pub struct RestoreArgs {
 #[derive(Debug, Args)]
 pub struct CheckDataArgs {
     /// The data folder, as in raft.data_dir [default: that of the configuration, or .plimsoll]
-    #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
+    #[arg(value_name = "DIR", value_hint = ValueHint::DirPath, conflicts_with = "data_folder")]
     pub folder: Option<PathBuf>,
+    #[command(flatten)]
+    pub option: super::FolderArgs,
     /// The configuration of the node, in place of DIR
-    #[arg(long, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
+    #[arg(long, help_heading = super::LOCATION, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
     pub config: Option<PathBuf>,
     /// Save what is intact into this new data folder
     #[arg(long, value_name = "NEW", value_hint = ValueHint::DirPath, value_parser = parse_path())]
@@ -166,7 +168,7 @@ pub struct TokenArgs {
 #[derive(Debug, Args)]
 pub struct RepairClockArgs {
     /// The configuration of the stopped node. Without it, the data is in .plimsoll/
-    #[arg(long, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
+    #[arg(long, help_heading = super::LOCATION, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
     pub config: Option<PathBuf>,
     #[command(flatten)]
     pub folder: super::FolderArgs,
@@ -176,7 +178,7 @@ pub struct RepairClockArgs {
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
     /// The data directory of the remaining member, as in raft.data_dir
-    #[arg(long, value_name = "DIR", allow_hyphen_values = true, value_hint = ValueHint::DirPath)]
+    #[arg(long = "folder", alias = "data-dir", value_name = "DIR", allow_hyphen_values = true, value_hint = ValueHint::DirPath)]
     pub data_dir: PathBuf,
     /// Confirm that a majority of the members is lost permanently
     #[arg(long)]
@@ -230,8 +232,10 @@ pub enum BenchOperation {
 #[derive(Debug, Args)]
 pub struct NodeArgs {
     /// The configuration, with a section `cluster`
-    #[arg(long, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
-    pub config: PathBuf,
+    #[arg(long, help_heading = super::LOCATION, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path(), required_unless_present = "data_folder")]
+    pub config: Option<PathBuf>,
+    #[command(flatten)]
+    pub folder: super::FolderArgs,
 
     #[command(flatten)]
     pub log: LogArgs,

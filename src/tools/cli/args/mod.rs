@@ -3,6 +3,7 @@
 mod cluster;
 mod environment;
 mod fuzz;
+mod help;
 mod scripts;
 mod stores;
 mod usage;
@@ -11,7 +12,7 @@ mod words;
 
 use std::env::consts;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueHint};
@@ -23,7 +24,6 @@ use crate::core::types::error::Error;
 use crate::core::types::quote::{shell_argument, shell_path, shell_word, visible};
 use crate::core::types::value::Value;
 use crate::stores::config::split_list;
-use crate::stores::config::{Config, LoadOptions};
 pub use cluster::{
     BackupArgs, BenchArgs, BenchOperation, CheckDataArgs, InitArgs, LogArgs, LogFormat, MemberArgs,
     MemberCommand, NodeArgs, NodesArgs, RecoverArgs, RepairClockArgs, RestoreArgs, StatusArgs,
@@ -40,10 +40,13 @@ use stores::{
 };
 pub use stores::{
     CopyArgs, DeleteArgs, EntryArgs, ExportArgs, GetArgs, ImportArgs, InfoArgs, KeyArgs, ListArgs,
-    LockArgs, PositionArgs, PutArgs, SetArgs, ValueArgs, WatchArgs,
+    LockArgs, PositionArgs, PutArgs, SetArgs, StoresArgs, ValueArgs, WatchArgs,
 };
 pub use values::Target;
 use values::{parse_addresses, parse_path};
+
+const LOCATION: &str = "Where the stores are";
+const PERMISSIONS: &str = "Permissions";
 
 /// The parsed command line of `plimsoll`.
 #[derive(Debug, Parser)]
@@ -64,7 +67,7 @@ impl Cli {
     }
 
     fn parse_words(words: Vec<OsString>) -> Result<Self, clap::Error> {
-        let definition = environment::without_empty_variables(Self::command());
+        let definition = environment::without_empty_variables(help::with_groups(Self::command()));
         let words = words::in_clap_order(&definition, words);
         let parsed = match Self::parse_with(&definition, &words) {
             // Allow values such as `-5` only on a retry, or a mistyped option would become the value.
@@ -144,6 +147,8 @@ pub enum Command {
     Import(ImportArgs),
     /// Print the kind of a store and what it supports
     Info(InfoArgs),
+    /// List the stores, with their kinds and numbers of entries
+    Stores(StoresArgs),
     /// Show the state of the local node, or of each node of a cluster
     Status(StatusArgs),
     /// List or change the members of a cluster
@@ -212,8 +217,8 @@ impl Command {
 pub struct ConfigArgs {
     /// A YAML file, or a folder of _index.yaml files. Without it, the stores are app:cache (in
     /// memory), app:records (SQLite), app:deployments (Raft) and app:sessions (CRDT). The last
-    /// three have their files in .plimsoll/
-    #[arg(long, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
+    /// three have their files in .plimsoll/. The variable PLIMSOLL_CONFIG sets it too
+    #[arg(long, help_heading = LOCATION, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
     pub config: Option<PathBuf>,
 
     #[command(flatten)]
@@ -234,23 +239,11 @@ pub struct ConfigArgs {
 pub struct FolderArgs {
     /// A data folder without a configuration, as a program opens it with open_folder. Each name, such as jobs, is a
     /// Raft store
-    #[arg(long = "folder", value_name = "DIR", value_hint = ValueHint::DirPath, value_parser = parse_path())]
+    #[arg(long = "folder", help_heading = LOCATION, value_name = "DIR", value_hint = ValueHint::DirPath, value_parser = parse_path())]
     pub data_folder: Option<PathBuf>,
 }
 
 impl FolderArgs {
-    /// Returns the configuration of the folder, that of `--config`, or the built-in one.
-    pub fn or_config(&self, path: Option<&Path>) -> Result<Config, Error> {
-        match (&self.data_folder, path) {
-            (Some(_), Some(_)) => {
-                Err(Error::invalid("--folder and --config exclude each other; leave one out"))
-            }
-            (Some(folder), None) => Config::for_folder(folder),
-            (None, Some(path)) => Config::load(path, LoadOptions::default()),
-            (None, None) => Ok(Config::builtin(".")),
-        }
-    }
-
     pub fn check_without_cluster(&self) -> Result<(), Error> {
         let error =
             |_| Err(Error::invalid("--folder and --cluster exclude each other; leave one out"));
@@ -314,14 +307,14 @@ impl ConfigArgs {
 // Without `skip`, clap's error messages could present the two options as alternatives.
 #[group(skip)]
 pub struct ClusterArgs {
-    /// Client addresses of the nodes of a cluster, HOST:PORT, separated by commas. A store is then
-    /// named by its namespace: NAMESPACE for store.kv.raft, crdt:NAMESPACE or crdt-durable:NAMESPACE
-    /// for store.kv.crdt
-    #[arg(long = "cluster", global = true, env = "PLIMSOLL_CLUSTER", value_name = "ADDRS", value_parser = parse_addresses)]
+    /// Client addresses of the nodes of a cluster, HOST:PORT, separated by commas. A store has
+    /// its id in the configuration of the nodes, or NAMESPACE (Raft), crdt:NAMESPACE or
+    /// crdt-durable:NAMESPACE. The variable PLIMSOLL_CLUSTER sets it too
+    #[arg(long = "cluster", help_heading = LOCATION, global = true, env = "PLIMSOLL_CLUSTER", value_name = "ADDRS", value_parser = parse_addresses)]
     address_lists: Vec<String>,
 
-    /// The file with the cluster's secret
-    #[arg(long, global = true, env = "PLIMSOLL_SECRET_FILE", value_name = "FILE", allow_hyphen_values = true, value_hint = ValueHint::FilePath, value_parser = parse_path())]
+    /// The file with the cluster's secret. The variable PLIMSOLL_SECRET_FILE sets it too
+    #[arg(long, help_heading = LOCATION, global = true, env = "PLIMSOLL_SECRET_FILE", value_name = "FILE", allow_hyphen_values = true, value_hint = ValueHint::FilePath, value_parser = parse_path())]
     pub secret_file: Option<PathBuf>,
 }
 
@@ -341,12 +334,13 @@ impl ClusterArgs {
 pub struct ActorArgs {
     /// If the configuration has policies: the user whose rights they check. Without this option,
     /// only policies for everyone grant access
-    #[arg(long = "actor", value_name = "NAME", allow_hyphen_values = true, value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long = "actor", help_heading = PERMISSIONS, value_name = "NAME", allow_hyphen_values = true, value_parser = NonEmptyStringValueParser::new())]
     pub name: Option<String>,
 
     /// A group of this user; may be given several times
     #[arg(
         long = "actor-group",
+        help_heading = PERMISSIONS,
         value_name = "GROUP",
         allow_hyphen_values = true,
         requires = "name"
@@ -354,7 +348,7 @@ pub struct ActorArgs {
     pub groups: Vec<String>,
 
     /// Value of actor.meta.KEY in conditions: JSON, or else a string; may be given several times
-    #[arg(long = "actor-meta", value_name = "KEY=VALUE", allow_hyphen_values = true, requires = "name", value_parser = parse_meta)]
+    #[arg(long = "actor-meta", help_heading = PERMISSIONS, value_name = "KEY=VALUE", allow_hyphen_values = true, requires = "name", value_parser = parse_meta)]
     pub meta: Vec<(String, Value)>,
 }
 
@@ -454,6 +448,11 @@ Examples:
   plimsoll list app:records --prefix user: --json
   plimsoll put kv:sessions abc data --ttl 3600 --metadata '{\"user\": 1}'
   plimsoll run script.lua one two
+  plimsoll lock app:deployments nightly-job -- ./job.sh
+  plimsoll init cluster && sh cluster/start.sh
+  plimsoll stores --cluster localhost:7947 --secret-file cluster/secret
+  plimsoll fuzz redis://localhost:6379
+  plimsoll explore test.lua
 
 Exit codes: 0 done, 1 absent or condition failed (or a script failed), 2 wrong usage,
 3 store unavailable, 4 output could not be written";

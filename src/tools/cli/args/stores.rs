@@ -18,7 +18,7 @@ pub struct KeyArgs {
     pub location: LocationArgs,
     #[command(flatten)]
     pub format: FormatArgs,
-    /// The store's id, such as app:cache, or kv:NAMESPACE for a namespace of KV
+    /// The store's id, such as app:deployments, or kv:NAMESPACE for a namespace of KV
     #[arg(value_parser = Target::parser())]
     pub store: Target,
     /// The key; write -- before one that starts with a dash
@@ -153,7 +153,7 @@ pub struct DeleteArgs {
     pub location: LocationArgs,
     #[command(flatten)]
     pub format: FormatArgs,
-    /// The store's id, such as app:cache, or kv:NAMESPACE for a namespace of KV
+    /// The store's id, such as app:deployments, or kv:NAMESPACE for a namespace of KV
     #[arg(value_parser = Target::parser())]
     pub store: Target,
     /// The key; write -- before one that starts with a dash
@@ -197,7 +197,7 @@ pub struct ListArgs {
     pub location: LocationArgs,
     #[command(flatten)]
     pub format: FormatArgs,
-    /// The store's id, such as app:cache, or kv:NAMESPACE for a namespace of KV
+    /// The store's id, such as app:deployments, or kv:NAMESPACE for a namespace of KV
     #[arg(value_parser = Target::parser())]
     pub store: Target,
     /// Only keys that start with this, taken literally
@@ -282,6 +282,9 @@ pub struct LockArgs {
     /// The raft.clock_bound to assume. Without it, that of the cluster
     #[arg(long, value_name = "SECONDS", allow_hyphen_values = true, value_parser = parse_length)]
     pub clock_bound: Option<Duration>,
+    /// Keep the lock taken until it expires if this command is killed, for a job that works elsewhere, as in Docker
+    #[arg(long)]
+    pub keep_after_crash: bool,
     /// The program and its arguments. It gets the fencing token in PLIMSOLL_FENCING_TOKEN
     #[arg(last = true, required = true, value_hint = ValueHint::CommandName)]
     pub command: Vec<OsString>,
@@ -357,9 +360,19 @@ pub struct InfoArgs {
     pub location: LocationArgs,
     #[command(flatten)]
     pub format: FormatArgs,
-    /// The store's id, such as app:cache
+    /// The store's id, such as app:deployments
     #[arg(value_parser = Target::parser())]
     pub store: Target,
+}
+
+/// Arguments of `plimsoll stores`.
+#[derive(Debug, Args)]
+pub struct StoresArgs {
+    #[command(flatten)]
+    pub location: LocationArgs,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
 }
 
 pub(super) const DELETE_USAGE: &str = "\

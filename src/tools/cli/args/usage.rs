@@ -32,7 +32,10 @@ pub(super) fn explain(mut error: clap::Error, cli: &Command, words: &[OsString])
         let takes_values =
             command.is_some_and(|command| command.get_positionals().next().is_some());
         if takes_values && word.starts_with(b"-") {
-            let tip = format!("to pass it as a value, write -- {}", shell_word(word));
+            let tip = match words[1] == "set" && word.starts_with(b"--if-") {
+                true => "for a write under a condition, use plimsoll put".to_owned(),
+                false => format!("to pass it as a value, write -- {}", shell_word(word)),
+            };
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
             error.insert(ContextKind::InvalidArg, ContextValue::String(visible(word)));
         } else {

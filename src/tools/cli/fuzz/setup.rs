@@ -9,7 +9,6 @@ use tokio::time::timeout;
 use super::servers::{self, expand_endpoint, expand_target};
 use crate::adapters::transport::Secret;
 use crate::core::types::error::{Error, ErrorKind, Result};
-use crate::core::types::keyspace::Keyspace;
 use crate::network::client::ClientOptions;
 use crate::stores::config::CLIENT_PORT;
 use crate::stores::config::HostAddress;
@@ -161,7 +160,7 @@ async fn open_driver(
     if opened.store.backend() == Backend::KvRaft
         && let Some(options) = cluster_options(args, &addresses)?
     {
-        driver.remote = Some((options, Keyspace::new(&args.target)?));
+        driver.remote = Some((options, opened.engine.resolve_name(&args.target).await?.1));
     }
     Ok((Arc::new(driver), Some(opened)))
 }

@@ -17,6 +17,7 @@ pub use super::signals::Signals;
 use super::supervisor::{self, Order};
 use super::{TIME_TO_STOP, TOKEN_VARIABLE};
 use crate::adapters::boot_clock;
+use crate::adapters::process_end::Witness;
 use crate::stores::store::Lock;
 
 /// Time between two orders to the supervisor. It is well below [`TIME_TO_STOP`].
@@ -28,6 +29,7 @@ const ORDER_PERIOD: Duration = Duration::from_millis(500);
 pub async fn run(
     command: &[OsString],
     lock: &Lock,
+    witness: Option<&Witness>,
     signals: &mut Signals,
 ) -> io::Result<Option<u8>> {
     let (mut orders, far_end) = UnixStream::pair()?;
@@ -44,6 +46,8 @@ pub async fn run(
         .args([supervisor::COMMAND, &far_end.as_raw_fd().to_string()])
         .args(command)
         .env(TOKEN_VARIABLE, lock.token().to_string())
+        .envs(witness.map(|it| (supervisor::FOLDER_VARIABLE, &it.data_folder)))
+        .envs(witness.map(|it| (supervisor::HOLDER_VARIABLE, &it.name)))
         .spawn()?;
     drop(far_end);
     let id = supervisor.id().and_then(|id| Pid::from_raw(id.cast_signed()));

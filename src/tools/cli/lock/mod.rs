@@ -51,7 +51,9 @@ pub async fn lock(args: LockArgs) -> Result<Exit, Error> {
     let exit = match opened {
         Ok(opened) => {
             let (exit, lock) = match acquire(&args, &opened, &mut signals).await {
-                Ok(lock) => (run_and_release(&args, &lock, &mut signals).await, Some(lock)),
+                Ok(lock) => {
+                    (run_and_release(&args, &opened, &lock, &mut signals).await, Some(lock))
+                }
                 Err(exit) => (exit, None),
             };
             // The command may have written through the node of this process.
@@ -80,33 +82,32 @@ async fn acquire(args: &LockArgs, opened: &OpenStore, signals: &mut Signals) -> 
     if let Some(clock_bound) = args.clock_bound {
         options = options.clock_bound(clock_bound);
     }
-    options.time_to_stop = TIME_TO_STOP;
+    (options.time_to_stop, options.has_job) = (TIME_TO_STOP, true);
 
     // After Ctrl-Z, a process that kept the node would block all others.
     opened.engine.write_as_guest();
-    let attempt = opened.store.start_lock(text_of(&key)?, &options)?;
-    let failure = attempt.failure();
-    // A wrong address must not look like a lock that is taken for long.
-    let warn_once = async {
-        output::warning(&format!("{}; trying again", failure.await.message()));
-        std::future::pending().await
-    };
+    let attempt =
+        opened.store.lock(text_of(&key)?, options.keep_after_crash(args.keep_after_crash));
     tokio::select! {
         biased;
         code = signals.exit_code() => Err(Exit::Code(code)),
-        acquired = attempt.acquired() => acquired.map_err(|error| match error.kind() {
+        acquired = attempt => acquired.map_err(|error| match error.kind() {
             ErrorKind::AlreadyExists => {
                 output::error(&error);
                 Exit::Code(args.conflict_exit_code)
             }
             _ => error.into(),
         }),
-        never = warn_once => never,
     }
 }
 
-async fn run_and_release(args: &LockArgs, lock: &Lock, signals: &mut Signals) -> Exit {
-    let exit = match job::run(&args.command, lock, signals).await {
+async fn run_and_release(
+    args: &LockArgs,
+    opened: &OpenStore,
+    lock: &Lock,
+    signals: &mut Signals,
+) -> Exit {
+    let exit = match job::run(&args.command, lock, opened.store.witness(), signals).await {
         Ok(Some(code)) => Exit::Code(code),
         // Processes of the command may still run, so the entry stays until it expires.
         Ok(None) => {

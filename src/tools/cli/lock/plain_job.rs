@@ -24,7 +24,12 @@ impl Signals {
 }
 
 /// Runs a command until it ends, and kills it if the lock is lost. Returns its exit code.
-pub async fn run(command: &[OsString], lock: &Lock, _: &mut Signals) -> io::Result<Option<u8>> {
+pub async fn run(
+    command: &[OsString],
+    lock: &Lock,
+    _: Option<&crate::adapters::process_end::Witness>,
+    _: &mut Signals,
+) -> io::Result<Option<u8>> {
     let (program, arguments) = command.split_first().expect("the parser requires a command");
     let token = lock.token().to_string();
     let mut child = match Command::new(program).args(arguments).env(TOKEN_VARIABLE, token).spawn() {

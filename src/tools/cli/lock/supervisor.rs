@@ -12,7 +12,7 @@
 //! when the socket closes, or when the time in the last order is over.
 
 use std::collections::BTreeSet;
-use std::env::ArgsOs;
+use std::env::{ArgsOs, var, var_os};
 use std::ffi::OsString;
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::{AsRawFd as _, FromRawFd as _, RawFd};
@@ -32,11 +32,15 @@ use super::relay::Relay;
 use super::signals::Signals;
 use super::{EXIT_LOST, TIME_TO_STOP, report_failed_start};
 use crate::adapters::boot_clock::now;
+use crate::adapters::process_end::record_end_of_job;
 use crate::core::types::error::Error;
 use crate::tools::cli::{Exit, output};
 
 /// First argument of the supervisor. The number of its socket and the command follow.
 pub(super) const COMMAND: &str = "lock-supervisor";
+/// Where and under which name the supervisor records the end of the job. The command gets neither.
+pub(super) const FOLDER_VARIABLE: &str = "PLIMSOLL_SUPERVISOR_FOLDER";
+pub(super) const HOLDER_VARIABLE: &str = "PLIMSOLL_SUPERVISOR_HOLDER";
 /// Longest time between two looks at the clock. Timers stand still while the computer sleeps.
 const CLOCK_PERIOD: Duration = Duration::from_millis(100);
 /// Time between two searches for the processes that have to stop.
@@ -67,6 +71,13 @@ pub(in crate::tools::cli) fn run_if_requested(mut arguments: ArgsOs) -> Option<E
     let program = arguments.next()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let code = runtime.and_then(|runtime| runtime.block_on(supervise(socket, program, arguments)));
+    // This process adopts all orphans, so without a child, nothing of the job is left.
+    let mut waits = std::iter::repeat_with(|| process::wait(WaitOptions::NOHANG));
+    if let Some(Err(Errno::CHILD)) = waits.find(|it| !matches!(it, Ok(Some(_))))
+        && let (Some(folder), Ok(name)) = (var_os(FOLDER_VARIABLE), var(HOLDER_VARIABLE))
+    {
+        _ = record_end_of_job(folder.as_ref(), &name);
+    }
     Some(match code {
         Ok(code) => Exit::Code(code),
         Err(error) => Error::unavailable(format!("the command can't be run: {error}")).into(),
@@ -88,6 +99,7 @@ async fn supervise(socket: RawFd, program: OsString, arguments: ArgsOs) -> io::R
     let mut relay = Relay::start().await;
 
     let mut command = Command::new(&program);
+    command.env_remove(FOLDER_VARIABLE).env_remove(HOLDER_VARIABLE);
     #[cfg(target_os = "linux")]
     tie_to_this_process(&mut command)?;
     let (child, signals) = match start_and_leave_group(command.args(arguments), kill_at) {

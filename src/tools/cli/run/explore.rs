@@ -27,7 +27,7 @@ pub fn explore(args: &ExploreArgs) -> Result<Exit> {
     }
     // A command that is killed must not leave an earlier result.
     save(&[Page { details: "No test has finished.".to_owned(), ..Page::default() }])?;
-    let config = args.config.folder.or_config(args.config.config.as_deref());
+    let config = crate::tools::cli::load_config(&args.config.folder, args.config.config.as_deref());
     let config = config.map_err(|error| Error::invalid(error.message()))?;
 
     let (mut results, mut has_error) = (Vec::new(), false);

@@ -17,7 +17,7 @@ use crate::stores::config::Config;
 use crate::stores::engine::Plimsoll;
 use crate::stores::store::{RawWallClock, StoreHandle};
 use crate::tools::cli::args::{LocationArgs, Target};
-use crate::tools::cli::open_store::{OpenStore, check_cluster, open_store};
+use crate::tools::cli::open_store::{OpenStore, check_cluster};
 use crate::tools::cli::{kv, namespaces, open, output};
 
 /// Resources that the command closes at its end.
@@ -25,8 +25,8 @@ pub(super) struct Opened<'a> {
     location: &'a LocationArgs,
     pub engine: Plimsoll,
     namespaces: Option<Namespaces>,
-    /// Stores opened with `--cluster`. Each has its own connection to the cluster.
-    cluster_stores: Vec<OpenStore>,
+    /// With `--cluster`, each store has its own connection to the cluster.
+    stores: Vec<OpenStore>,
 }
 
 impl<'a> Opened<'a> {
@@ -47,7 +47,7 @@ impl<'a> Opened<'a> {
             kv::check_unambiguous(&engine, namespace)?;
         }
         let namespaces = if has_namespace { Some(namespaces(&engine)?) } else { None };
-        Ok(Self { location, engine, namespaces, cluster_stores: Vec::new() })
+        Ok(Self { location, engine, namespaces, stores: Vec::new() })
     }
 
     pub async fn open_endpoint(&mut self, name: &Target) -> Result<Endpoint> {
@@ -58,13 +58,12 @@ impl<'a> Opened<'a> {
                 return Ok(Endpoint::Namespace(namespaces.namespace(name).await?));
             }
         };
-        let is_local = self.location.cluster.addresses().is_empty();
-        if is_local {
-            return open_store(&self.engine, id).await.map(Endpoint::Store);
-        }
-        let opened = OpenStore::open(self.location, id).await?;
+        let opened = match self.location.cluster.addresses().is_empty() {
+            true => OpenStore::open_in(self.engine.clone(), id).await?,
+            false => OpenStore::open(self.location, id).await?,
+        };
         let store = opened.store.clone();
-        self.cluster_stores.push(opened);
+        self.stores.push(opened);
         Ok(Endpoint::Store(store))
     }
 
@@ -72,7 +71,7 @@ impl<'a> Opened<'a> {
         if let Some(namespaces) = self.namespaces {
             namespaces.close().await;
         }
-        for opened in self.cluster_stores {
+        for opened in self.stores {
             opened.close().await;
         }
         self.engine.close().await;
