@@ -40,7 +40,7 @@ class Driver:
         with suppress(ValueError):
             if isinstance(answer := json.loads(line), dict):
                 return answer
-        raise Failure(f"{request}: the answer is no JSON object: {line!r}")
+        raise Failure(f"{request}: the answer is not a JSON object: {line!r}")
 
     def call(self, op: str, **members: str) -> Answer:
         """Sends a request that must succeed."""

@@ -17,7 +17,7 @@ plimsoll.onWarning(({ level, message }) => console[level](message));
 async function add(words) {
   await store.setMany(words.map((word) => {
     const [, account, amount] = /^(\w+)=(\d+)$/.exec(word) ?? [];
-    if (!account) throw new Error(`${JSON.stringify(word)} is no payout; write ACCOUNT=AMOUNT`);
+    if (!account) throw new Error(`${JSON.stringify(word)} is not a payout; write ACCOUNT=AMOUNT`);
     return [`job:${randomUUID()}`, { account, amount: Number(amount) }];
   }));
 }

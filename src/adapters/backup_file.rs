@@ -107,7 +107,7 @@ fn open(path: &Path) -> Result<(File, Kind)> {
 fn open_standard_output() -> Result<(File, Kind)> {
     if io::stdout().is_terminal() {
         return Err(Error::invalid(
-            "standard output is a terminal, and a backup is no text; name a file, or write into a \
+            "standard output is a terminal, and a backup is not text; name a file, or write into a \
              pipe, such as plimsoll backup - | gzip > FILE",
         ));
     }

@@ -101,7 +101,7 @@ pub fn incremented(key: &str, value: Option<&Value>, by: i64) -> Result<i64, Err
     let count = value.map_or(Some(0), Value::as_integer);
     let count = count.ok_or_else(|| {
         Error::invalid(format!(
-            "the value of {key:?} is no integer (neither is a text of digits); use update"
+            "the value of {key:?} is not an integer (neither is a text of digits); use update"
         ))
     })?;
     count

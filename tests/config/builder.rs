@@ -204,7 +204,7 @@ fn builder_reports_invalid_stores_like_yaml() {
     assert_refused(
         "  - {name: a b, kind: store.memory}\n",
         builder().memory("app:a b", MemoryOptions::default()),
-        "\"a b\" is no name of an entry",
+        "\"a b\" is not a name of an entry",
     );
     assert_refused(
         "  - {name: a, kind: store.memory}\n  - {name: a, kind: store.memory}\n",
@@ -221,7 +221,7 @@ fn builder_reports_invalid_stores_like_yaml() {
     assert_refused(
         "  - {name: a, kind: store.sql, database: cache, table_name: t}\n",
         builder().sql_store("app:a", "cache", table("t")),
-        "entries[0].database: \"cache\" is no entry id",
+        "entries[0].database: \"cache\" is not an entry id",
     );
     let twice = SqlOptions { key_column: Identifier::new("value").unwrap(), ..table("t") };
     assert_refused(
@@ -271,8 +271,8 @@ fn builder_reports_invalid_databases_like_yaml() {
     let pool = |max_open, max_idle| PoolOptions { max_open, max_idle, max_lifetime: None };
     let here = || PostgresOptions::new("localhost", "app", "me");
     for (fields, options, says) in [
-        ("host: \"a,b\"", PostgresOptions::new("a,b", "app", "me"), "\"a,b\" is no host"),
-        ("host: localhost, port: 0", PostgresOptions { port: 0, ..here() }, "it is no port"),
+        ("host: \"a,b\"", PostgresOptions::new("a,b", "app", "me"), "\"a,b\" is not a host"),
+        ("host: localhost, port: 0", PostgresOptions { port: 0, ..here() }, "it is not a port"),
         (
             "host: localhost, pool: {max_open: 3, max_idle: 4}",
             PostgresOptions { pool: pool(3, 4), ..here() },
@@ -328,10 +328,10 @@ fn builder_reports_invalid_policies_like_yaml() {
 #[test]
 fn errors_possible_only_in_the_builder_are_reported() {
     let error = builder().memory("cache", interval(SHORT)).build().unwrap_err();
-    assert!(error.message().contains("entries[0].id: \"cache\" is no entry id"), "{error}");
+    assert!(error.message().contains("entries[0].id: \"cache\" is not an entry id"), "{error}");
     assert!(error.message().contains("entries[0].cleanup_interval: 500us is too short"), "{error}");
     let error = builder().memory(":x", MemoryOptions::default()).build().unwrap_err();
-    assert!(error.message().contains("entries[0].namespace: \"\" is no namespace"), "{error}");
+    assert!(error.message().contains("entries[0].namespace: \"\" is not a namespace"), "{error}");
 
     let cache = builder().memory("app:cache", MemoryOptions::default());
     let (error, line) = (cache.auto_start("app:cashe").build().unwrap_err(), line!());

@@ -248,16 +248,16 @@ const FIELDS: &[(&str, &str)] = &[
     ("enabled: 1", "5:12: cluster.enabled: expected true or false, found the integer 1"),
     (
         "enable: true",
-        "5:3: cluster.enable: the field is unknown; did you mean enabled? (known are enabled, name, failure_domain, secret_file, tls, membership, client, http, raft, crdt, grpc)",
+        "5:3: cluster.enable: the field is unknown; did you mean enabled? (expected one of enabled, name, failure_domain, secret_file, tls, membership, client, http, raft, crdt, grpc)",
     ),
     (
         "name: ''",
-        "5:9: cluster.name: \"\" is no name: it must start with a letter or a digit, followed by those, '.', '_' or '-', such as n1",
+        "5:9: cluster.name: \"\" is not a name: it must start with a letter or a digit, followed by those, '.', '_' or '-', such as n1",
     ),
-    ("name: ../x", "5:9: cluster.name: \"../x\" is no name"),
-    ("name: a/b", "5:9: cluster.name: \"a/b\" is no name"),
+    ("name: ../x", "5:9: cluster.name: \"../x\" is not a name"),
+    ("name: a/b", "5:9: cluster.name: \"a/b\" is not a name"),
     ("name: 7", "5:9: cluster.name: expected a string, found the integer 7; put it in quotes"),
-    ("failure_domain: a b", "5:19: cluster.failure_domain: \"a b\" is no name"),
+    ("failure_domain: a b", "5:19: cluster.failure_domain: \"a b\" is not a name"),
     ("secret_file: ''", "5:16: cluster.secret_file: it is empty; write a name"),
     (
         "secret_file: ~/s",
@@ -270,21 +270,21 @@ const FIELDS: &[(&str, &str)] = &[
     ),
     (
         "membership: {bind_adr: 127.0.0.1}",
-        "5:16: cluster.membership.bind_adr: the field is unknown; did you mean bind_addr? (known are bind_addr, bind_port, advertise_addr, join_addrs)",
+        "5:16: cluster.membership.bind_adr: the field is unknown; did you mean bind_addr? (expected one of bind_addr, bind_port, advertise_addr, join_addrs)",
     ),
     (
         "membership: {bind_addr: localhost}",
-        "5:27: cluster.membership.bind_addr: \"localhost\" is no IP address; write one of this machine, such as 127.0.0.1, or 0.0.0.0",
+        "5:27: cluster.membership.bind_addr: \"localhost\" is not an IP address; write one of this machine, such as 127.0.0.1, or 0.0.0.0",
     ),
     (
         "membership: {bind_addr: '127.0.0.1:80'}",
-        "5:27: cluster.membership.bind_addr: \"127.0.0.1:80\" is no IP address",
+        "5:27: cluster.membership.bind_addr: \"127.0.0.1:80\" is not an IP address",
     ),
     (
         "membership: {bind_port: 0}",
-        "5:27: cluster.membership.bind_port: it is no port; write a number from 1 to 65535, such as 7946",
+        "5:27: cluster.membership.bind_port: it is not a port; write a number from 1 to 65535, such as 7946",
     ),
-    ("membership: {bind_port: 65536}", "5:27: cluster.membership.bind_port: it is no port"),
+    ("membership: {bind_port: 65536}", "5:27: cluster.membership.bind_port: it is not a port"),
     ("membership: {bind_port: -1}", "5:27: cluster.membership.bind_port: -1 is negative"),
     (
         "membership: {advertise_addr: 0.0.0.0}",
@@ -292,15 +292,15 @@ const FIELDS: &[(&str, &str)] = &[
     ),
     (
         "membership: {advertise_addr: 'http://a'}",
-        "5:32: cluster.membership.advertise_addr: \"http://a\" is no address; write host or host:port, such as 10.0.0.2:7946 or [::1]:7946",
+        "5:32: cluster.membership.advertise_addr: \"http://a\" is not an address; write host or host:port, such as 10.0.0.2:7946 or [::1]:7946",
     ),
     (
         "membership: {join_addrs: 'a b'}",
-        "5:28: cluster.membership.join_addrs: \"a b\" is no address",
+        "5:28: cluster.membership.join_addrs: \"a b\" is not an address",
     ),
     (
         "membership: {join_addrs: [a, 'b:0']}",
-        "5:32: cluster.membership.join_addrs[1]: \"0\" is no port; write a number from 1 to 65535",
+        "5:32: cluster.membership.join_addrs[1]: \"0\" is not a port; write a number from 1 to 65535",
     ),
     (
         "membership: {join_addrs: [a, 5]}",
@@ -312,11 +312,11 @@ const FIELDS: &[(&str, &str)] = &[
     ),
     (
         "client: {bind_port: 70000}",
-        "5:23: cluster.client.bind_port: it is no port; write a number from 1 to 65535, such as 7947",
+        "5:23: cluster.client.bind_port: it is not a port; write a number from 1 to 65535, such as 7947",
     ),
     (
         "client: {port: 1}",
-        "5:12: cluster.client.port: the field is unknown (known are bind_addr, bind_port)",
+        "5:12: cluster.client.port: the field is unknown (expected one of bind_addr, bind_port)",
     ),
     (
         "http: {bind_addr: 5}",
@@ -324,7 +324,7 @@ const FIELDS: &[(&str, &str)] = &[
     ),
     (
         "http: {bind_port: 0}",
-        "5:21: cluster.http.bind_port: it is no port; write a number from 1 to 65535, such as 7948",
+        "5:21: cluster.http.bind_port: it is not a port; write a number from 1 to 65535, such as 7948",
     ),
     ("raft: []", "5:9: cluster.raft: expected a mapping of fields, found a list"),
     (
@@ -362,7 +362,7 @@ const FIELDS: &[(&str, &str)] = &[
     ),
     (
         "raft: {election_timeout: 1000}",
-        "5:28: cluster.raft.election_timeout: \"1000\" is no duration: a unit is missing",
+        "5:28: cluster.raft.election_timeout: \"1000\" is not a duration: a unit is missing",
     ),
     ("raft: {election_timeout: 0}", "5:28: cluster.raft.election_timeout: 0 is too short"),
     (
@@ -371,9 +371,9 @@ const FIELDS: &[(&str, &str)] = &[
     ),
     (
         "raft: {quota: 500}",
-        "5:17: cluster.raft.quota: this is no quota; write a size with its unit",
+        "5:17: cluster.raft.quota: this is not a quota; write a size with its unit",
     ),
-    ("raft: {quota: -1MB}", "5:17: cluster.raft.quota: this is no quota"),
+    ("raft: {quota: -1MB}", "5:17: cluster.raft.quota: this is not a quota"),
     ("raft: {clock_bound: 0}", "5:23: cluster.raft.clock_bound: 0 is too short"),
     ("raft: {failure_timeout: -5m}", "5:27: cluster.raft.failure_timeout: \"-5m\" is negative"),
     ("raft: {failure_timeout: 0}", "5:27: cluster.raft.failure_timeout: 0 is too short"),
@@ -640,12 +640,12 @@ fn invalid_fields_of_raft_stores_are_rejected() {
         (", namespace: 5", "4:47: entries[0].namespace: expected a string, found the integer 5"),
         (
             ", namespace: Deploy",
-            "4:47: entries[0].namespace: \"Deploy\" is no namespace: it must start with a letter a to z",
+            "4:47: entries[0].namespace: \"Deploy\" is not a namespace: it must start with a letter a to z",
         ),
-        (", namespace: _sys", "4:47: entries[0].namespace: \"_sys\" is no namespace"),
+        (", namespace: _sys", "4:47: entries[0].namespace: \"_sys\" is not a namespace"),
         (
             ", namespace: x, durable: true",
-            "4:50: entries[0].durable: the field is unknown (known are name, kind, meta, lifecycle, namespace)",
+            "4:50: entries[0].durable: the field is unknown (expected one of name, kind, meta, lifecycle, namespace)",
         ),
     ] {
         let error = parse_with(&format!("{RAFT_STORE}{fields}}}\n"), &[]).unwrap_err();
@@ -696,14 +696,14 @@ fn invalid_fields_of_crdt_stores_are_rejected() {
             "",
             "4:5: entries[0].namespace: the field is missing; add one such as namespace: sessions",
         ),
-        (", namespace: _sys", "4:47: entries[0].namespace: \"_sys\" is no namespace"),
+        (", namespace: _sys", "4:47: entries[0].namespace: \"_sys\" is not a namespace"),
         (
             ", namespace: x, durable: 1",
             "4:59: entries[0].durable: expected true or false, found the integer 1",
         ),
         (
             ", namespace: x, max_size: 1",
-            "4:50: entries[0].max_size: the field is unknown (known are name, kind, meta, lifecycle, namespace, durable)",
+            "4:50: entries[0].max_size: the field is unknown (expected one of name, kind, meta, lifecycle, namespace, durable)",
         ),
     ] {
         let error = parse_with(&format!("{CRDT_STORE}{fields}}}\n"), &[]).unwrap_err();

@@ -29,7 +29,7 @@ fn foreign_kinds_are_skipped_only_on_request() {
         "{HEAD}  - {{name: 'get/{{id}}', kind: http.endpoint, method: GET, handler: [1]}}\n  - {{name: m, kind: store.memory}}\n"
     );
     let error = parse(&text, LoadOptions::default()).unwrap_err();
-    assert_says(&error, &["\"http.endpoint\" is no kind of entry"]);
+    assert_says(&error, &["\"http.endpoint\" is not a kind of entry"]);
     let skip = || LoadOptions { skip_foreign_kinds: true, ..LoadOptions::default() };
     let config = parse(&text, skip()).unwrap();
     assert_eq!(config.entries().len(), 1);

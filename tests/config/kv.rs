@@ -44,7 +44,7 @@ fn invalid_kv_entry_is_rejected() {
         ),
         (format!("{KV}{STORE}    x: 1\n"), "the field is unknown"),
         (format!("{KV}    namespace: users\n{STORE}"), "the field is unknown"),
-        (KV.replace("app:deployments", "deployments"), "no entry id"),
+        (KV.replace("app:deployments", "deployments"), "not an entry id"),
         (KV.replace("app:deployments", "app:kv"), "a cycle of references; name a store"),
         (
             format!(

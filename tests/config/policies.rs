@@ -43,7 +43,7 @@ const POLICY_FIELDS: &[(&str, &str)] = &[
     ),
     (
         "{effect: permit, actions: store.get, resources: app:x}",
-        "t.yaml:6:22: entries[0].policy.effect: \"permit\" is no effect; write allow or deny",
+        "t.yaml:6:22: entries[0].policy.effect: \"permit\" is not an effect; write allow or deny",
     ),
     (
         "{effect: true, actions: store.get, resources: app:x}",
@@ -51,7 +51,7 @@ const POLICY_FIELDS: &[(&str, &str)] = &[
     ),
     (
         "{effect: allow, actions: store.key.gett, resources: app:x}",
-        "t.yaml:6:38: entries[0].policy.actions: \"store.key.gett\" matches no action; did you mean store.key.get? (known are store.get, store.info, store.key.get, store.key.set, store.key.delete, store.key.has, store.key.list)",
+        "t.yaml:6:38: entries[0].policy.actions: \"store.key.gett\" matches no action; did you mean store.key.get? (expected one of store.get, store.info, store.key.get, store.key.set, store.key.delete, store.key.has, store.key.list)",
     ),
     (
         "{effect: allow, actions: [store.get, store.keys.*], resources: app:x}",
@@ -79,7 +79,7 @@ const POLICY_FIELDS: &[(&str, &str)] = &[
     ),
     (
         "{effect: allow, actions: store.get, resource: app:x}",
-        "t.yaml:6:49: entries[0].policy.resource: the field is unknown; did you mean resources? (known are effect, actions, resources, conditions)",
+        "t.yaml:6:49: entries[0].policy.resource: the field is unknown; did you mean resources? (expected one of effect, actions, resources, conditions)",
     ),
     (
         "{effect: allow, actions: store.get, resources: app:x, conditions: {field: key}}",
@@ -111,27 +111,27 @@ const CONDITIONS: &[(&str, &str)] = &[
     ),
     (
         "{field: kee, operator: eq, value: x}",
-        "t.yaml:11:17: entries[0].policy.conditions[0].field: \"kee\" is no field of a condition; did you mean key? (known are key, prefix, actor.id, actor.meta.NAME)",
+        "t.yaml:11:17: entries[0].policy.conditions[0].field: \"kee\" is not a known field of a condition; did you mean key? (expected one of key, prefix, actor.id, actor.meta.NAME)",
     ),
     (
         "{field: actor.name, operator: eq, value: x}",
-        "conditions[0].field: \"actor.name\" is no field of a condition",
+        "conditions[0].field: \"actor.name\" is not a known field of a condition",
     ),
     (
         "{field: key, operator: equals, value: x}",
-        "t.yaml:11:32: entries[0].policy.conditions[0].operator: \"equals\" is no operator of a condition (known are eq, ne, lt, gt, lte, gte, in, nin, exists, nexists, contains, ncontains, matches, nmatches)",
+        "t.yaml:11:32: entries[0].policy.conditions[0].operator: \"equals\" is not a known operator of a condition (expected one of eq, ne, lt, gt, lte, gte, in, nin, exists, nexists, contains, ncontains, matches, nmatches)",
     ),
     (
         "{field: key, operator: matchs, value: x}",
-        "\"matchs\" is no operator of a condition; did you mean matches?",
+        "\"matchs\" is not a known operator of a condition; did you mean matches?",
     ),
     (
         "{field: key, operator: eq, value: 5}",
-        "t.yaml:11:43: entries[0].policy.conditions[0].value: 5 is no string; put it in quotes",
+        "t.yaml:11:43: entries[0].policy.conditions[0].value: 5 is not a string; put it in quotes",
     ),
     (
         "{field: key, operator: in, value: [a, 5]}",
-        "t.yaml:11:47: entries[0].policy.conditions[0].value[1]: 5 is no string; put it in quotes",
+        "t.yaml:11:47: entries[0].policy.conditions[0].value[1]: 5 is not a string; put it in quotes",
     ),
     ("{field: key, operator: in, value: []}", "conditions[0].value: the list is empty"),
     (
@@ -148,11 +148,11 @@ const CONDITIONS: &[(&str, &str)] = &[
     ),
     (
         "{field: key, operator: matches, value: 'user:('}",
-        "t.yaml:11:48: entries[0].policy.conditions[0].value: \"user:(\" is no regular expression: ",
+        "t.yaml:11:48: entries[0].policy.conditions[0].value: \"user:(\" is not a regular expression: ",
     ),
     (
         "{field: actor.meta.n, operator: matches, value: 5}",
-        "conditions[0].value: 5 is no string; put it in quotes",
+        "conditions[0].value: 5 is not a string; put it in quotes",
     ),
     (
         "{field: actor.meta.n, operator: lt, value: true}",
@@ -172,7 +172,7 @@ const CONDITIONS: &[(&str, &str)] = &[
     ),
     (
         "{field: key, operator: eq, values: [x]}",
-        "conditions[0].values: the field is unknown; did you mean value? (known are field, operator, value)",
+        "conditions[0].values: the field is unknown; did you mean value? (expected one of field, operator, value)",
     ),
 ];
 

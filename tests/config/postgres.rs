@@ -86,8 +86,8 @@ fn sslmode_and_host_work_as_in_libpq() {
 
 /// Invalid fields after the required ones, from line 9, and the expected error text.
 const WRONG: &[(&str, &str)] = &[
-    ("port: 0", "t.yaml:9:11: entries[0].port: it is no port; write a number from 1 to 65535"),
-    ("port: 70000", "entries[0].port: it is no port"),
+    ("port: 0", "t.yaml:9:11: entries[0].port: it is not a port; write a number from 1 to 65535"),
+    ("port: 70000", "entries[0].port: it is not a port"),
     ("port: '5432'", "entries[0].port: expected a whole number, found the string \"5432\""),
     ("ports: 1", "entries[0].ports: the field is unknown; did you mean port?"),
     ("pool: 5", "entries[0].pool: expected a mapping of fields, found the integer 5"),
@@ -98,7 +98,7 @@ const WRONG: &[(&str, &str)] = &[
         "pool: {max_open: 2, max_idle: 3}",
         "entries[0].pool.max_idle: 3 is more than max_open, which is 2",
     ),
-    ("pool: {max_lifetime: 60}", "entries[0].pool.max_lifetime: \"60\" is no duration"),
+    ("pool: {max_lifetime: 60}", "entries[0].pool.max_lifetime: \"60\" is not a duration"),
     (
         "options: {ssl_mode: require}",
         "entries[0].options.ssl_mode: the field is unknown; did you mean",
@@ -123,7 +123,10 @@ const WRONG: &[(&str, &str)] = &[
         "options: {sslmode: verify-ca, sslrootcert: ~/ca.pem}",
         "entries[0].options.sslrootcert: it starts with ~",
     ),
-    ("options: {connect_timeout: 10}", "entries[0].options.connect_timeout: \"10\" is no duration"),
+    (
+        "options: {connect_timeout: 10}",
+        "entries[0].options.connect_timeout: \"10\" is not a duration",
+    ),
     ("options: {connect_timeout: 0}", "entries[0].options.connect_timeout: the timeout can't be"),
     ("options: {statement_timeout: 25h}", "entries[0].options.statement_timeout: too long"),
     ("options: {application_name: ''}", "entries[0].options.application_name: it is empty"),
@@ -140,8 +143,11 @@ fn invalid_postgres_fields_are_rejected_with_a_fix() {
         ("    host: h\n    username: me\n", "database: the field is missing"),
         ("    host: h\n    database: app\n", "username: the field is missing"),
         ("    host: ''\n    database: a\n    username: me\n", "host: it is empty"),
-        ("    host: postgres://h/a\n    database: a\n    username: me\n", "is no host; write one"),
-        ("    host: a,b\n    database: a\n    username: me\n", "is no host; write one name"),
+        (
+            "    host: postgres://h/a\n    database: a\n    username: me\n",
+            "is not a host; write one",
+        ),
+        ("    host: a,b\n    database: a\n    username: me\n", "is not a host; write one name"),
     ] {
         let error = parse(fields).expect_err(fields);
         assert!(error.message().contains(expected), "{fields}: {error}");

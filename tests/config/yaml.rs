@@ -69,7 +69,7 @@ const TOP: &[Row] = &[
     ("version: \"1.0\"\nentries: []\n", &["t.yaml:1:1: namespace: the field is missing"]),
     (
         "version: \"1.0\"\nnamespace: a b\nentries: []\n",
-        &["t.yaml:2:12: namespace: \"a b\" is no namespace of an entry"],
+        &["t.yaml:2:12: namespace: \"a b\" is not a namespace of an entry"],
     ),
     (
         "version: \"1.0\"\nnamespace: 5\nentries: []\n",
@@ -94,7 +94,7 @@ const TOP: &[Row] = &[
     (
         "version: \"1.0\"\nnamespace: app\nentires: []\n",
         &[
-            "t.yaml:3:1: entires: the field is unknown; did you mean entries? (known are version, namespace, cluster, entries)",
+            "t.yaml:3:1: entires: the field is unknown; did you mean entries? (expected one of version, namespace, cluster, entries)",
         ],
     ),
     (
@@ -139,11 +139,11 @@ const ENTRIES: &[Row] = &[
     ),
     (
         "  - name: a:b\n    kind: store.memory\n",
-        &["t.yaml:4:11: entries[0].name: \"a:b\" is no name of an entry"],
+        &["t.yaml:4:11: entries[0].name: \"a:b\" is not a name of an entry"],
     ),
     (
         "  - name: ''\n    kind: store.memory\n",
-        &["t.yaml:4:11: entries[0].name: \"\" is no name of an entry"],
+        &["t.yaml:4:11: entries[0].name: \"\" is not a name of an entry"],
     ),
     (
         "  - name: true\n    kind: store.memory\n",
@@ -152,14 +152,14 @@ const ENTRIES: &[Row] = &[
     (
         "  - name: a\n    kind: store.memroy\n",
         &[
-            "t.yaml:5:11: entries[0].kind: \"store.memroy\" is no kind of entry; did you mean store.memory?",
+            "t.yaml:5:11: entries[0].kind: \"store.memroy\" is not a kind of entry; did you mean store.memory?",
             "--skip-foreign-kinds",
         ],
     ),
     (
         "  - name: a\n    kind: http.service\n    port: 80\n",
         &[
-            "entries[0].kind: \"http.service\" is no kind of entry (known are store.memory, store.sql, store.kv.raft, store.kv.crdt, db.sql.sqlite",
+            "entries[0].kind: \"http.service\" is not a kind of entry (expected one of store.memory, store.sql, store.kv.raft, store.kv.crdt, db.sql.sqlite",
         ],
     ),
     (
@@ -169,7 +169,7 @@ const ENTRIES: &[Row] = &[
     (
         "  - name: a\n    kind: store.kv.crtd\n    namespace: x\n",
         &[
-            "t.yaml:5:11: entries[0].kind: \"store.kv.crtd\" is no kind of entry; did you mean store.kv.crdt? (known are",
+            "t.yaml:5:11: entries[0].kind: \"store.kv.crtd\" is not a kind of entry; did you mean store.kv.crdt? (expected one of",
         ],
     ),
     (
@@ -226,11 +226,14 @@ const MEMORY_FIELDS: &[Row] = &[
     ),
     ("max_size: 1.5", &["entries[0].max_size: expected a whole number, found the number 1.5"]),
     ("max_size: 1e3", &["entries[0].max_size: expected a whole number, found the number 1e3"]),
-    ("max_size: 0x10", &["entries[0].max_size: \"0x10\" is no whole number; write decimal digits"]),
+    (
+        "max_size: 0x10",
+        &["entries[0].max_size: \"0x10\" is not a whole number; write decimal digits"],
+    ),
     ("max_size: 99999999999999999999", &["entries[0].max_size: 99999999999999999999 is too large"]),
     ("max_size:", &["entries[0].max_size: expected a whole number, found nothing"]),
     ("max_size: [1]", &["entries[0].max_size: expected a whole number, found a list"]),
-    ("max_size: ${env:BAD}", &["entries[0].max_size: \"5 minutes\" is no whole number"]),
+    ("max_size: ${env:BAD}", &["entries[0].max_size: \"5 minutes\" is not a whole number"]),
     (
         "max_size: ${env:MISSING}",
         &["t.yaml:6:15: entries[0].max_size: the environment variable MISSING is not set"],
@@ -239,23 +242,26 @@ const MEMORY_FIELDS: &[Row] = &[
     (
         "max_sise: 5",
         &[
-            "t.yaml:6:5: entries[0].max_sise: the field is unknown; did you mean max_size? (known are name, kind, meta, lifecycle, max_size, cleanup_interval)",
+            "t.yaml:6:5: entries[0].max_sise: the field is unknown; did you mean max_size? (expected one of name, kind, meta, lifecycle, max_size, cleanup_interval)",
         ],
     ),
-    ("database: app:db", &["t.yaml:6:5: entries[0].database: the field is unknown (known are"]),
+    (
+        "database: app:db",
+        &["t.yaml:6:5: entries[0].database: the field is unknown (expected one of"],
+    ),
     (
         "cleanup_interval: 5 minutes",
         &[
-            "t.yaml:6:23: entries[0].cleanup_interval: \"5 minutes\" is no duration: it has an unknown unit; write a number with a unit",
+            "t.yaml:6:23: entries[0].cleanup_interval: \"5 minutes\" is not a duration: it has an unknown unit; write a number with a unit",
         ],
     ),
     (
         "cleanup_interval: 300",
-        &["entries[0].cleanup_interval: \"300\" is no duration: a unit is missing"],
+        &["entries[0].cleanup_interval: \"300\" is not a duration: a unit is missing"],
     ),
     (
         "cleanup_interval: 1d",
-        &["entries[0].cleanup_interval: \"1d\" is no duration: it has an unknown unit"],
+        &["entries[0].cleanup_interval: \"1d\" is not a duration: it has an unknown unit"],
     ),
     ("cleanup_interval: -5m", &["entries[0].cleanup_interval: \"-5m\" is negative"]),
     (
@@ -266,7 +272,9 @@ const MEMORY_FIELDS: &[Row] = &[
     ),
     (
         "cleanup_interval: 3000000h",
-        &["entries[0].cleanup_interval: \"3000000h\" is no duration: it is longer than 292 years"],
+        &[
+            "entries[0].cleanup_interval: \"3000000h\" is not a duration: it is longer than 292 years",
+        ],
     ),
     (
         "cleanup_interval:",
@@ -284,7 +292,7 @@ const MEMORY_FIELDS: &[Row] = &[
     ),
     (
         "cleanup_interval: ${env:BAD}",
-        &["entries[0].cleanup_interval: \"5 minutes\" is no duration"],
+        &["entries[0].cleanup_interval: \"5 minutes\" is not a duration"],
     ),
 ];
 
@@ -321,7 +329,7 @@ const SQLITE_FIELDS: &[Row] = &[
     ),
     (
         "file: x.db\n    busy_timeout: soon",
-        &["entries[0].busy_timeout: \"soon\" is no duration: a number is missing"],
+        &["entries[0].busy_timeout: \"soon\" is not a duration: a number is missing"],
     ),
     (
         "file: x.db\n    busy_timeout: 1000h",
@@ -330,7 +338,7 @@ const SQLITE_FIELDS: &[Row] = &[
     (
         "file: x.db\n    path: y",
         &[
-            "t.yaml:7:5: entries[0].path: the field is unknown (known are name, kind, meta, lifecycle, file, synchronous, busy_timeout)",
+            "t.yaml:7:5: entries[0].path: the field is unknown (expected one of name, kind, meta, lifecycle, file, synchronous, busy_timeout)",
         ],
     ),
 ];
@@ -360,28 +368,28 @@ const SQL_FIELDS: &[Row] = &[
     (
         "database: db\n    table_name: t",
         &[
-            "t.yaml:7:15: entries[1].database: \"db\" is no entry id: write it as namespace:name, such as app:cache",
+            "t.yaml:7:15: entries[1].database: \"db\" is not an entry id: write it as namespace:name, such as app:cache",
         ],
     ),
     (
         "database: app:db\n    table_name: a; drop",
-        &["t.yaml:8:17: entries[1].table_name: \"a; drop\" is no name of a table or column"],
+        &["t.yaml:8:17: entries[1].table_name: \"a; drop\" is not a name of a table or column"],
     ),
     (
         "database: app:db\n    table_name: ''",
-        &["entries[1].table_name: \"\" is no name of a table or column"],
+        &["entries[1].table_name: \"\" is not a name of a table or column"],
     ),
     (
         "database: app:db\n    table_name: t\n    id_column_name: a.b",
-        &["t.yaml:9:21: entries[1].id_column_name: \"a.b\" is no name"],
+        &["t.yaml:9:21: entries[1].id_column_name: \"a.b\" is not a name"],
     ),
     (
         "database: app:db\n    table_name: t\n    payload_column_name: 1a",
-        &["entries[1].payload_column_name: \"1a\" is no name"],
+        &["entries[1].payload_column_name: \"1a\" is not a name"],
     ),
     (
         "database: app:db\n    table_name: t\n    expire_column_name: a b",
-        &["entries[1].expire_column_name: \"a b\" is no name"],
+        &["entries[1].expire_column_name: \"a b\" is not a name"],
     ),
     (
         "database: app:db\n    table_name: t\n    id_column_name: Value",
@@ -400,11 +408,11 @@ const SQL_FIELDS: &[Row] = &[
     ),
     (
         "database: app:db\n    table_name: t\n    cleanup_interval: x",
-        &["entries[1].cleanup_interval: \"x\" is no duration"],
+        &["entries[1].cleanup_interval: \"x\" is not a duration"],
     ),
     (
         "database: app:db\n    table: t",
-        &["t.yaml:8:5: entries[1].table: the field is unknown (known are"],
+        &["t.yaml:8:5: entries[1].table: the field is unknown (expected one of"],
     ),
 ];
 
@@ -471,7 +479,7 @@ fn all_configuration_problems_are_reported_at_once() {
         "  t.yaml:6:15: entries[0].max_size: expected a whole number",
         "  t.yaml:7:5: entries[0].typo: the field is unknown",
         "  t.yaml:8:5: entries[1].name: the field is missing",
-        "  t.yaml:8:11: entries[1].kind: \"store.redis\" is no kind of entry",
+        "  t.yaml:8:11: entries[1].kind: \"store.redis\" is not a kind of entry",
     ];
     assert_eq!(error.message().lines().count(), expected.len());
     for (line, expected) in error.message().lines().zip(expected) {

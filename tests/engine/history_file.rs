@@ -119,7 +119,7 @@ fn invalid_history_file_is_rejected_with_its_line() {
         (r#""node":0"#, r#""node":4294967296"#, "node is too large"),
         (r#""to":9"#, r#""to":4"#, "to must not be less than from"),
         (r#""id":1"#, r#""ident":1"#, "the line needs the field id, watch or upkeep"),
-        (r#""apps""#, r#""Apps""#, "\"Apps\" is no namespace"),
+        (r#""apps""#, r#""Apps""#, "\"Apps\" is not a namespace"),
         (r#""key":"x""#, r#""key":"""#, "the key is empty"),
         (r#""put":{"#, r#""get":"x","put":{"#, "use one of get, entry, has, put"),
         (r#""value":1"#, r#""value":null"#, "value must not be null"),

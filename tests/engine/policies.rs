@@ -291,19 +291,19 @@ fn watch_is_allowed_unless_policies_deny_every_key() {
 fn impossible_conditions_are_rejected() {
     let over = "a".repeat(POLICY_PATTERN_BYTES_MAX + 1);
     let rows: Vec<(&str, &str, Operand, &str)> = vec![
-        ("key", "eq", one(5), "5 is no string; put it in quotes"),
-        ("key", "in", Operand::Many(vec!["a".into(), true.into()]), "true is no string"),
-        ("actor.id", "contains", one(1.5), "1.5 is no string"),
-        ("actor.meta.x", "matches", one(5), "5 is no string"),
+        ("key", "eq", one(5), "5 is not a string; put it in quotes"),
+        ("key", "in", Operand::Many(vec!["a".into(), true.into()]), "true is not a string"),
+        ("actor.id", "contains", one(1.5), "1.5 is not a string"),
+        ("actor.meta.x", "matches", one(5), "5 is not a string"),
         ("actor.meta.x", "lt", one(true), "true has no order; write a number or string"),
-        ("key", "matches", one("("), "\"(\" is no regular expression"),
+        ("key", "matches", one("("), "\"(\" is not a regular expression"),
         (
             "key",
             "matches",
             one(over.as_str()),
             "the regular expression has 1025 bytes, the limit is 1024",
         ),
-        ("key", "matches", one("(a{1000}){1000}"), "is no regular expression"),
+        ("key", "matches", one("(a{1000}){1000}"), "is not a regular expression"),
         ("key", "exists", one("x"), "the operator takes no value; remove it"),
         ("key", "eq", Operand::None, "the operator needs a value; add one"),
         ("key", "eq", many(["x"]), "the operator takes one value; write in or nin for more"),

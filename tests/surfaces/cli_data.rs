@@ -118,11 +118,11 @@ fn import_stops_at_a_wrong_line_and_names_it() {
     for (line, problem) in [
         (&br#"{"key":"b","value":"#[..], "one object"),
         (br#"{"key":"b"}"#, "value is missing"),
-        (br#"{"key":1,"value":1}"#, "no string"),
+        (br#"{"key":1,"value":1}"#, "not a string"),
         (br#"{"key":"","value":1}"#, "empty"),
         (br#"{"key":"b","value":1,"ttl":5}"#, "\"ttl\" is unknown"),
         (br#"{"key":"b","value":18446744073709551617}"#, "rounded"),
-        (br#"{"key":"b","value":1,"expires_at":"soon"}"#, "no Unix time"),
+        (br#"{"key":"b","value":1,"expires_at":"soon"}"#, "not a Unix time"),
         (br#"{"key":"b","value":{"$plimsoll":"set"}}"#, "reserved"),
         (b"{\"key\":\"caf\xe9\",\"value\":1}", "UTF-8"),
     ] {

@@ -203,10 +203,10 @@ fn real_data_is_neither_read_nor_written() {
 fn file_without_a_valid_test_does_not_pass() {
     for (source, cause) in [
         (String::new(), "has no test"),
-        (VISITS.replace("faults = 1", "fault = 1"), "fault is no option"),
-        (VISITS.replace("faults = 1", "faults = -1"), "is no count"),
-        (VISITS.replace("faults = 1", "latency = -1"), "is no time"),
-        (VISITS.replace("faults = 1", "without = {'crush'}"), "is no fault"),
+        (VISITS.replace("faults = 1", "fault = 1"), "fault is not an option"),
+        (VISITS.replace("faults = 1", "faults = -1"), "is not a count"),
+        (VISITS.replace("faults = 1", "latency = -1"), "is not a time"),
+        (VISITS.replace("faults = 1", "without = {'crush'}"), "is not a fault"),
     ] {
         let ran = explore_text(&source, None);
         assert!(ran.code == 2 && ran.stderr.contains(cause), "{ran:?}");

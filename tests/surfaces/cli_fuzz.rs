@@ -330,7 +330,7 @@ fn run_that_cannot_test_the_store_is_refused_with_the_cause() {
         (&["app:cache", "--program", "wait"], "no step sends a request"),
         (&[r#"exec:read line; echo '{"condition":true}'"#], r#"has "condition": true; the fields"#),
         (&[r#"exec:read line; echo '{"list":1}'"#], "write true or false"),
-        (&["exec:read line; echo hello"], "no JSON object"),
+        (&["exec:read line; echo hello"], "not a JSON object"),
         (&["exec:while read line; do echo {}; done"], "does not fit"),
     ] {
         let error = fuzz_error(&folder, arguments);

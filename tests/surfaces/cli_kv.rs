@@ -85,11 +85,11 @@ fn wrong_usage_reports_the_problem_and_writes_nothing() {
     for (arguments, message) in [
         (&["put", "kv:ns", "k", "v", "--ttl", "-1"][..], "expirationTtl must be 0 or a positive"),
         (&["put", "kv:ns", "k", "v", "--expiration", "nan"], "expiration must be"),
-        (&["put", "kv:ns", "k", "v", "--metadata", "{"], "--metadata: this is no JSON"),
+        (&["put", "kv:ns", "k", "v", "--metadata", "{"], "--metadata: this is not valid JSON"),
         (&["put", "kv:ns", "k", "v", "--metadata", "5"], "--metadata must be a JSON object"),
         (&["put", "kv:ns", "k", "v", "--if-absent"], "no conditional writes"),
         (&["delete", "kv:ns", "k", "--if-version", "0"], "no conditional writes"),
-        (&["put", "kv:ns", "k", "{", "--json"], "the value of --json: this is no JSON"),
+        (&["put", "kv:ns", "k", "{", "--json"], "the value of --json: this is not valid JSON"),
         (&["list", "kv:ns", "--after", "b"], "--after takes the cursor of a page"),
         (&["info", "kv:ns"], "a namespace of KV has no info"),
         (&["set", "app:records", "k", "v", "--metadata", "{}"], "are for namespaces of KV"),

@@ -146,7 +146,7 @@ fn invalid_actor_options_are_rejected() {
         (&["--actor-meta", "a=1"], "--actor <NAME>"),
         (&["--actor", "ann", "--actor-meta", "level"], "write KEY=VALUE, such as role=editor"),
         (&["--actor", "ann", "--actor-meta", "=1"], "write KEY=VALUE"),
-        (&["--actor", "ann", "--actor-meta", "a=null"], "null is no value"),
+        (&["--actor", "ann", "--actor-meta", "a=null"], "null is not a value"),
     ] {
         let ran = program.run(&["list", "app:data"], actor);
         assert_eq!(ran.code, 2, "{actor:?}");

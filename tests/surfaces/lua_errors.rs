@@ -57,7 +57,7 @@ async fn errors_new_accepts_a_message_a_table_or_a_kind_and_a_message() {
         ("return pcall(errors.new, {})", "false Invalid: an error needs a message"),
         (
             "return pcall(errors.new, {message = 'm', retriable = true})",
-            "false Invalid: \"retriable\" is no field of an error: there are message, kind, \
+            "false Invalid: \"retriable\" is not a field of an error: there are message, kind, \
              retryable, details",
         ),
         (
@@ -368,7 +368,7 @@ async fn json_encodes_and_decodes() {
         ("local ok, e = pcall(json.decode, '{') return ok, e:kind()", "false Invalid"),
         (
             "return pcall(json.decode, '[1,]')",
-            "false Invalid: this is no JSON: trailing comma at line 1 column 4",
+            "false Invalid: this is not valid JSON: trailing comma at line 1 column 4",
         ),
         (
             "return pcall(json.decode, 5)",

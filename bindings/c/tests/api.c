@@ -78,8 +78,8 @@ static void wrong_text_is_invalid(void) {
     WRITES_NOTHING(plimsoll_set(store, "k\xff", "1", NULL), INVALID, "key is not UTF-8");
     WRITES_NOTHING(plimsoll_set(store, "k", "\"\xff\"", NULL), INVALID, "json is not UTF-8");
     FAILS(plimsoll_list(store, PLIMSOLL_OPTIONS(.prefix = "\xff"), &page), INVALID, "prefix is not UTF-8");
-    WRITES_NOTHING(plimsoll_set(store, "k", "hello", NULL), INVALID, "no JSON");
-    WRITES_NOTHING(plimsoll_set(store, "k", "", NULL), INVALID, "no JSON");
+    WRITES_NOTHING(plimsoll_set(store, "k", "hello", NULL), INVALID, "not valid JSON");
+    WRITES_NOTHING(plimsoll_set(store, "k", "", NULL), INVALID, "not valid JSON");
     WRITES_NOTHING(plimsoll_set(store, "k", "null", NULL), INVALID, "null");
     WRITES_NOTHING(plimsoll_set(store, "k", "[12345678901234567890]", NULL), INVALID, "rounded");
     static char deep[1000001];

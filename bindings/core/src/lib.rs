@@ -130,7 +130,7 @@ pub fn condition(if_absent: bool, if_version: Option<&str>) -> Result<Condition>
 /// `INVALID` for a negative number or NaN.
 pub fn duration(name: &str, seconds: f64) -> Result<Duration> {
     if seconds.is_nan() || seconds < 0.0 {
-        return Err(Error::invalid(format!("{name}: {seconds} is no duration; set 0 or more")));
+        return Err(Error::invalid(format!("{name}: {seconds} is not a duration; set 0 or more")));
     }
     Ok(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX))
 }

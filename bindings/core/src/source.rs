@@ -37,7 +37,7 @@ impl Source {
             "text" => Self::Text(text),
             "folder" => Self::Folder(path),
             "cluster" => Self::Cluster(text, path),
-            _ => return Err(Error::invalid(format!("{kind:?} is no kind of configuration"))),
+            _ => return Err(Error::invalid(format!("{kind:?} is not a kind of configuration"))),
         })
     }
 

@@ -93,7 +93,7 @@ function options(given, checks) {
     throw invalid(`the options must be an object (with ${known()}), not ${typeOf(given)}`);
   }
   const unknown = Object.keys(given).find((name) => !Object.hasOwn(checks, name));
-  if (unknown !== undefined) throw invalid(`unknown option ${JSON.stringify(unknown)}; known are ${known()}`);
+  if (unknown !== undefined) throw invalid(`unknown option ${JSON.stringify(unknown)}; expected one of ${known()}`);
 
   /** @type {any} */
   const checked = {};

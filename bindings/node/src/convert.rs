@@ -48,7 +48,7 @@ impl Write {
                 Err(Error::invalid("a check needs a condition; set ifVersion or ifAbsent"))
             }
             ("check", None) => Ok(Operation::Check { key, condition }),
-            (op, _) => Err(Error::invalid(format!("{op:?} is no operation"))),
+            (op, _) => Err(Error::invalid(format!("{op:?} is not an operation"))),
         }
     }
 }

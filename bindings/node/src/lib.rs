@@ -170,7 +170,7 @@ impl Store {
                 Operation::Delete { key, if_version } => {
                     store.delete(key.as_str(), if_version).await?.into()
                 }
-                Operation::Check { .. } => return Err(Error::invalid("a check is no write")),
+                Operation::Check { .. } => return Err(Error::invalid("a check is not a write")),
             })
         }));
     }

@@ -26,7 +26,7 @@ test("wrong arguments reject the promise, and write nothing", async (t) => {
     [() => store.set("k", 1, { ttl: "60" }), "none", /ttl must be a number of seconds/],
     [() => store.set("k", 1, { ttl: NaN }), "none", /ttl must be 0 or a positive number/],
     [() => store.set("k", 1, { ifAbsent: true }), "none", /unknown option "ifAbsent"/],
-    [() => store.put("k", 1, { if_absent: true }), "none", /unknown option "if_absent"; known are ttl, ifAbsent/],
+    [() => store.put("k", 1, { if_absent: true }), "none", /unknown option "if_absent"; expected one of ttl, ifAbsent/],
     [() => store.put("k", 1, { ifVersion: "" }), "none", /is not a version/],
     [() => store.put("k", 1, { ifVersion: null }), "none", /ifVersion is null/],
     [() => store.put("k", 1, { ifVersion: null, ifAbsent: false }), "none", /ifVersion is null/],
@@ -35,14 +35,14 @@ test("wrong arguments reject the promise, and write nothing", async (t) => {
     [() => store.transact([{ op: "delete", key: "k", ifVersion: null }]), "none", /ifVersion is null/],
     [() => store.transact({}), "none", /must be an array/],
     [() => store.transact([{ op: "check", key: "k" }]), "none", /condition/],
-    [() => store.lock("k", { wait: -1 }), "none", /wait: -1 is no duration/],
+    [() => store.lock("k", { wait: -1 }), "none", /wait: -1 is not a duration/],
   ]) {
     await assert.rejects(promise(), { name: "PlimsollError", kind: "Invalid", outcome, message });
   }
   assert.deepEqual((await store.list({ limit: Infinity, prefix: null })).items, []);
 });
 
-test("version may be null beside ifAbsent, and undefined is no condition", async (t) => {
+test("version may be null beside ifAbsent, and undefined sets no condition", async (t) => {
   const { store } = await openStore(t);
   await store.put("k", 1, { ifVersion: null, ifAbsent: true });
   await assert.rejects(store.put("k", 2, { ifVersion: null, ifAbsent: true }), { kind: "AlreadyExists" });

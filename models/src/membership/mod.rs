@@ -160,7 +160,7 @@ fn removed_node_with_influence(cluster: &Cluster) -> Option<String> {
         && let Some(node) = decision.supporters.iter().find(|it| !decision.voters.contains(**it))
     {
         return Some(format!(
-            "{} with the help of n{node}, which is no voter",
+            "{} with the help of n{node}, which is not a voter",
             decision.description
         ));
     }

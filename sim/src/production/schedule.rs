@@ -89,7 +89,7 @@ impl FromStr for Schedule {
         };
         if let Some(line) = lines.find(|line| parse(line).is_none()) {
             return Err(format!(
-                "{line:?} is no setting, and no fault such as `slot 30: kill node=n1 seed=7`"
+                "{line:?} is neither a setting nor a fault such as `slot 30: kill node=n1 seed=7`"
             ));
         }
         let is_foreign =

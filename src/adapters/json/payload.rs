@@ -147,9 +147,9 @@ pub(crate) fn decode_column(payload: &[u8], column: JsonColumn) -> Result<(Value
     let parsed = ValueParser { depth: 0, column }
         .deserialize(&mut parser)
         .and_then(|value| parser.end().map(|()| value))
-        .map_err(|error| Error::internal(format!("the payload is no JSON of a value: {error}")))?;
+        .map_err(|error| Error::internal(format!("the payload is not valid JSON: {error}")))?;
     let (value, shape) =
-        parsed.ok_or_else(|| Error::internal("the payload is null, which is no value"))?;
+        parsed.ok_or_else(|| Error::internal("the payload is null, which is not a value"))?;
 
     // The limit for values applies to their binary encoding. Skip encoding if the JSON is short.
     let may_exceed_limit = payload.len() > VALUE_BYTES_MAX / BINARY_BYTES_PER_JSON_BYTE_MAX;

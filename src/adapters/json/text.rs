@@ -20,7 +20,7 @@ pub fn compact(text: &[u8]) -> Result<String> {
 
 /// Returns the error for a text that is not JSON.
 pub(super) fn no_json(problem: impl fmt::Display) -> Error {
-    Error::invalid(format!("this is no JSON: {problem}"))
+    Error::invalid(format!("this is not valid JSON: {problem}"))
 }
 
 /// Validates a JSON text and returns it as a `str`. The size of numbers is not checked.

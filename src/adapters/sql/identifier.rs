@@ -28,7 +28,7 @@ impl Identifier {
         let starts_well = name.as_bytes().first().is_some_and(|b| !b.is_ascii_digit());
         if !starts_well || !name.bytes().all(is_allowed) {
             return Err(Error::invalid(format!(
-                "{name:?} is no name of a table or column: it must start with a letter or '_', \
+                "{name:?} is not a name of a table or column: it must start with a letter or '_', \
                  followed by letters, digits or '_'"
             )));
         }

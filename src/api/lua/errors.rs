@@ -74,7 +74,7 @@ fn read_error_fields(lua: &Lua, table: &Table) -> Result<ErrorFields, CallError>
             }
             (name, _) => {
                 return Err(Error::invalid(format!(
-                    "{name:?} is no field of an error: there are message, kind, retryable, details"
+                    "{name:?} is not a field of an error: there are message, kind, retryable, details"
                 ))
                 .into());
             }

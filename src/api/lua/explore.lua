@@ -150,7 +150,7 @@ function explore.test(name, options, body)
   for option, value in next, options or {} do
     if test[option] == nil then
       local names = "faults, preemptions, without, latency, longest_pause and seconds"
-      error(("%s is no option; they are %s"):format(option, names), 2)
+      error(("%s is not an option; they are %s"):format(option, names), 2)
     elseif type(value) ~= type(test[option]) or option == "without" and next(value) and #value == 0 then
       error(("%s takes %s"):format(option, option == "without" and 'a list such as {"crash"}' or "a number"), 2)
     end

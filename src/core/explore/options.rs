@@ -30,11 +30,11 @@ impl Options {
     ) -> Result<Self> {
         let count = |name: &str, number: f64| match number >= 0.0 && number.floor() == number {
             true => Ok(number as u32),
-            false => Err(Error::invalid(format!("{name}: {number} is no count; set 0 or more"))),
+            false => Err(Error::invalid(format!("{name}: {number} is not a count; set 0 or more"))),
         };
         if let Some(name) = without.iter().find(|name| !FAULTS.contains(&name.as_str())) {
             return Err(Error::invalid(format!(
-                "without: {name:?} is no fault; they are {}",
+                "without: {name:?} is not a fault; they are {}",
                 FAULTS.join(", ")
             )));
         }
@@ -45,7 +45,9 @@ impl Options {
             let turns: Option<_> =
                 text.trim().trim_start_matches(SCHEDULE_START).split('-').map(turn).collect();
             turns.ok_or_else(|| {
-                Error::invalid(format!("replay: {text:?} is no schedule; copy that of a failure"))
+                Error::invalid(format!(
+                    "replay: {text:?} is not a schedule; copy that of a failure"
+                ))
             })
         };
         let bounds = Bounds {
@@ -65,9 +67,9 @@ impl Options {
     pub fn with_times(mut self, latency: f64, longest_pause: f64) -> Result<Self> {
         let milliseconds = |name: &str, seconds: f64| match seconds {
             0.0.. => Ok(((seconds * 1e3).round() as u64).min(WAIT_MS_MAX)),
-            _ => {
-                Err(Error::invalid(format!("{name}: {seconds} is no time; set 0 or more seconds")))
-            }
+            _ => Err(Error::invalid(format!(
+                "{name}: {seconds} is not a time; set 0 or more seconds"
+            ))),
         };
         self.rules.latency_ms = milliseconds("latency", latency)?;
         self.rules.pause_ms_max =

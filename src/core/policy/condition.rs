@@ -293,7 +293,7 @@ fn check_types(field: &Field, operator: Operator, operand: &Operand) -> Result<(
         let is_string = value.as_str().is_some();
         let needs_string = field.is_string() || matches!(operator, Matches | Nmatches);
         if needs_string && !is_string {
-            return Err(Error::invalid(format!("{value:?} is no string; put it in quotes")));
+            return Err(Error::invalid(format!("{value:?} is not a string; put it in quotes")));
         }
 
         let has_order = is_string || matches!(value, Value::Integer(_) | Value::Float(_));
@@ -319,6 +319,6 @@ fn parse_regex(pattern: &Value) -> Result<Regex> {
         .with_detail("actual", pattern.len()));
     }
     Regex::new(pattern).map_err(|error| {
-        Error::invalid(format!("{pattern:?} is no regular expression: {error}; correct it"))
+        Error::invalid(format!("{pattern:?} is not a regular expression: {error}; correct it"))
     })
 }

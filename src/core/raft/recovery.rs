@@ -113,7 +113,7 @@ pub fn force_new_cluster(
 /// Membership changes in the log are skipped, so the result lists the members of the snapshot.
 fn replay_whole_log(recovered: Recovered) -> Result<SnapshotState, StartError> {
     let Some((_, bytes)) = recovered.snapshot else {
-        return Err(StartError::new("the data directory holds no state"));
+        return Err(StartError::new("the data folder holds no state"));
     };
     let mut state = SnapshotState::decode(bytes).map_err(StartError::new)?;
 

@@ -32,7 +32,7 @@ impl Keyspace {
         let starts_with_letter = name.as_bytes().first().is_some_and(u8::is_ascii_lowercase);
         if !starts_with_letter || !name.bytes().all(is_allowed) {
             return Err(Error::invalid(format!(
-                "{name:?} is no namespace: it must start with a letter a to z, followed by \
+                "{name:?} is not a namespace: it must start with a letter a to z, followed by \
                  letters, digits, '.', '_' or '-'"
             )));
         }

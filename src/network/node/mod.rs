@@ -415,7 +415,7 @@ fn saved_identity(recovered: &Recovered) -> Result<Option<Identity>> {
     recovered.check_identity().map_err(|error| storage_error(&error))?;
     let Some(bytes) = &recovered.identity else { return Ok(None) };
     let identity = Identity::decode(bytes.clone()).map_err(|_| {
-        Error::invalid("the directory's identity can't be read: it is of another version")
+        Error::invalid("the folder's identity can't be read: it is of another version")
     })?;
     Ok(Some(identity))
 }

@@ -75,7 +75,7 @@ impl<D: Disk> NewCluster<D> {
     ) -> Result<Self> {
         let (storage, old_data) = open(disk)?;
         if old_data != Recovered::default() {
-            return Err(Error::invalid("the data directory is not empty; restore into a new one"));
+            return Err(Error::invalid("the data folder is not empty; restore into a new one"));
         }
         let recovery =
             raft::restore(&Identity::new(member.id), member.clone(), snapshot, cluster, epoch)
@@ -87,11 +87,11 @@ impl<D: Disk> NewCluster<D> {
         let (storage, old_data) = open(disk)?;
         old_data.check_identity().map_err(|error| storage_error(&error))?;
         let Some(Ok(identity)) = old_data.identity.clone().map(Identity::decode) else {
-            return Err(Error::invalid("the data directory does not belong to a cluster"));
+            return Err(Error::invalid("the data folder does not belong to a cluster"));
         };
         let Some(member) = raft::own_member(&identity, &old_data) else {
             return Err(Error::invalid(
-                "the data directory does not belong to a member: the node never joined the \
+                "the data folder does not belong to a member: the node never joined the \
                  cluster, or was removed from it",
             ));
         };

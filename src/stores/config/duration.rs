@@ -130,7 +130,7 @@ const fn nanoseconds_of(unit: &str) -> Option<u64> {
 
 fn no_duration(text: &str, reason: &str) -> Error {
     Error::invalid(format!(
-        "{text:?} is no duration: {reason}; write a number with a unit (ns, us, ms, s, m, h), \
+        "{text:?} is not a duration: {reason}; write a number with a unit (ns, us, ms, s, m, h), \
          such as 5m, 1h30m or 500ms, or a plain 0"
     ))
 }

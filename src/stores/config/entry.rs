@@ -274,7 +274,7 @@ fn unsupported_kind_message(kind: &str) -> String {
     let is_supported = |kind: &&str| missing_feature(kind).is_none();
     let supported: Vec<_> = KINDS.into_iter().filter(is_supported).collect();
     format!(
-        "{kind:?} is no kind of entry{suggestion} (known are {}); --skip-foreign-kinds leaves out the \
+        "{kind:?} is not a kind of entry{suggestion} (expected one of {}); --skip-foreign-kinds leaves out the \
          entries of other programs",
         supported.join(", ")
     )

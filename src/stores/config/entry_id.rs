@@ -24,7 +24,7 @@ impl EntryId {
     pub fn parse(id: &str) -> Result<Self> {
         let Some((namespace, name)) = id.split_once(':') else {
             return Err(Error::invalid(format!(
-                "{id:?} is no entry id: write it as namespace:name, such as app:cache"
+                "{id:?} is not an entry id: write it as namespace:name, such as app:cache"
             )));
         };
         Self::new(namespace, name)
@@ -54,7 +54,7 @@ pub(super) fn check_part(part_name: &str, part: &str) -> Result<()> {
         part.bytes().next().is_some_and(|b| b.is_ascii_alphanumeric() || b == b'_');
     if !has_valid_start || !part.bytes().all(is_allowed) {
         return Err(Error::invalid(format!(
-            "{part:?} is no {part_name} of an entry: it must start with a letter, a digit or '_', \
+            "{part:?} is not a {part_name} of an entry: it must start with a letter, a digit or '_', \
              followed by those, '.' or '-'"
         )));
     }

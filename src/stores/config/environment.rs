@@ -96,7 +96,7 @@ impl Environment {
         let is_inner = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
         if name.is_empty() || name.as_bytes()[0].is_ascii_digit() || !name.bytes().all(is_inner) {
             return Err(format!(
-                "{name:?} is no name of an environment variable: it must consist of letters, \
+                "{name:?} is not a name of an environment variable: it must consist of letters, \
                  digits and '_', and not start with a digit"
             ));
         }
@@ -160,9 +160,9 @@ mod tests {
             ("${env:NAME", "no closing brace"),
             ("${HOME}", "${HOME} is unknown: write ${env:NAME}"),
             ("${}", "${} is unknown"),
-            ("${env:}", "\"\" is no name"),
-            ("${env:1A}", "\"1A\" is no name"),
-            ("${env:A B:-x}", "\"A B\" is no name"),
+            ("${env:}", "\"\" is not a name"),
+            ("${env:1A}", "\"1A\" is not a name"),
+            ("${env:A B:-x}", "\"A B\" is not a name"),
         ];
         for (text, expected) in table {
             let message = environment().substitute(text).expect_err(text);

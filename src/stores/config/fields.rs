@@ -246,7 +246,7 @@ impl<'a> Fields<'a> {
                 let origin = self.context.origin(member.position, self.origin.path.field(name));
                 let suggestion = did_you_mean(name, self.known.iter().copied());
                 let known = self.known.join(", ");
-                let message = format!("the field is unknown{suggestion} (known are {known})");
+                let message = format!("the field is unknown{suggestion} (expected one of {known})");
                 self.context.report(origin, Error::invalid(message));
             }
         }
@@ -386,7 +386,7 @@ impl<'a> FieldValue<'a> {
         }
         let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
         if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-            let message = format!("{:?} is no whole number; write decimal digits", self.text);
+            let message = format!("{:?} is not a whole number; write decimal digits", self.text);
             return Err(Error::invalid(message));
         }
         digits
@@ -451,7 +451,7 @@ impl<'a> FieldValue<'a> {
         let port = u16::try_from(self.whole_number()?).ok().filter(|port| *port > 0);
         port.ok_or_else(|| {
             Error::invalid(format!(
-                "it is no port; write a number from 1 to 65535, such as {example}"
+                "it is not a port; write a number from 1 to 65535, such as {example}"
             ))
         })
     }

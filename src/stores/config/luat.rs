@@ -33,7 +33,7 @@ impl LuatProject {
     /// not a path.
     pub fn find(folder: impl AsRef<Path>) -> Result<Self> {
         let folder = std::path::absolute(folder.as_ref()).map_err(|error| {
-            Error::invalid(format!("{} is no folder: {error}", folder.as_ref().display()))
+            Error::invalid(format!("{} is not a folder: {error}", folder.as_ref().display()))
         })?;
         // The settings file of the project may be in the folder or above it. It can move the data folder.
         for above in folder.ancestors() {
@@ -96,7 +96,7 @@ fn read_data_dir(file: &Arc<str>, text: &str) -> Result<Option<String>, Problem>
         let at = error.span().map_or(0, |span| span.start);
         let line = text.get(..at).map_or(1, |before| before.split('\n').count());
         let hint = typing_hint(text, line).map_or_else(String::new, |hint| format!("; {hint}"));
-        problem(at, format!("this is no TOML: {}{hint}", error.message()))
+        problem(at, format!("this is not valid TOML: {}{hint}", error.message()))
     })?;
     let Some(routing) = table.get_ref().get("routing") else {
         return Ok(None);
@@ -149,9 +149,9 @@ mod tests {
     #[test]
     fn invalid_luat_toml_is_rejected_with_its_position() {
         for (text, place, what) in [
-            ("[routing]\ndata_dir = ", "luat.toml:2:", "no TOML"),
-            ("a = 1\n\n[routing\n", "luat.toml:3:", "no TOML"),
-            ("a = 1\na = 2", "luat.toml:2:", "no TOML"),
+            ("[routing]\ndata_dir = ", "luat.toml:2:", "not valid TOML"),
+            ("a = 1\n\n[routing\n", "luat.toml:3:", "not valid TOML"),
+            ("a = 1\na = 2", "luat.toml:2:", "not valid TOML"),
             ("[routing]\n\ndata_dir = 5", "luat.toml:3:12", "data_dir must be a path"),
             ("[routing]\ndata_dir = ''", "luat.toml:2:12", "data_dir must be a path"),
             ("\nrouting = 1", "luat.toml:2:11", "routing must be a section"),

@@ -20,7 +20,7 @@ pub(super) fn read(fields: &mut Fields<'_>) -> Option<Policy> {
     let effect = section.required("effect", Example("allow"), |value| match value.text()? {
         "allow" => Ok(Effect::Allow),
         "deny" => Ok(Effect::Deny),
-        other => Err(Error::invalid(format!("{other:?} is no effect; write allow or deny"))),
+        other => Err(Error::invalid(format!("{other:?} is not an effect; write allow or deny"))),
     });
     section.report_if_missing("actions", Example("\"store.key.*\""));
     let actions = section.nonempty_list("actions", action_pattern);
@@ -77,7 +77,7 @@ fn action_pattern(value: &FieldValue<'_>) -> Result<Pattern> {
         let known = Permission::ALL.map(Permission::as_str);
         let suggestion = did_you_mean(text, known);
         let known = known.join(", ");
-        let message = format!("{text:?} matches no action{suggestion} (known are {known})");
+        let message = format!("{text:?} matches no action{suggestion} (expected one of {known})");
         return Err(Error::invalid(message));
     }
     Ok(pattern)
@@ -138,7 +138,9 @@ fn reject_value(_: &FieldValue<'_>) -> Result<()> {
 fn unknown(what: &str, text: &str, known: &[&str]) -> Error {
     let suggestion = did_you_mean(text, known.iter().copied());
     let known = known.join(", ");
-    Error::invalid(format!("{text:?} is no {what} of a condition{suggestion} (known are {known})"))
+    Error::invalid(format!(
+        "{text:?} is not a known {what} of a condition{suggestion} (expected one of {known})"
+    ))
 }
 
 const EXAMPLE_CONDITIONS: Example<'static> =

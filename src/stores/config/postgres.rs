@@ -120,7 +120,7 @@ fn parse_host(value: &FieldValue<'_>) -> Result<String> {
     let host = parse_name(value)?;
     if host.contains("://") || host.contains(',') || host.contains(char::is_whitespace) {
         return Err(Error::invalid(format!(
-            "{host:?} is no host; write one name, one address, or the folder of a Unix socket"
+            "{host:?} is not a host; write one name, one address, or the folder of a Unix socket"
         )));
     }
     Ok(host)

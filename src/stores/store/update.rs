@@ -72,7 +72,7 @@ impl UpdateOptions {
                 Ok(options.timeout(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)))
             }
             Some(seconds) => {
-                Err(Error::invalid(format!("timeout: {seconds} is no duration; set 0 or more")))
+                Err(Error::invalid(format!("timeout: {seconds} is not a duration; set 0 or more")))
             }
         }
     }

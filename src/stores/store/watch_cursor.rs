@@ -187,7 +187,7 @@ fn revision_to_resume_after(machine: &StateMachine, after: Version) -> Result<u6
 }
 
 fn future_version_error(version: Version) -> Error {
-    Error::invalid(format!("{version} is no version of this store yet"))
+    Error::invalid(format!("{version} is not a version of this store yet"))
 }
 
 /// Returns the error for a watch that starts too far back: the store has discarded those changes.

@@ -187,7 +187,7 @@ def init_rejects_unusable_hosts_before_it_writes(cluster):
         ("db1,DB1", "share ports"),
         ("db1:80,db1:83", "share ports"),
         ("db1:65533", "no room"),
-        ('db1"x', "no address"),
+        ('db1"x', "not an address"),
         ("0.0.0.0", "no node can be reached"),
         (",", "empty"),
         (too_many, "at most 16"),

@@ -55,7 +55,7 @@ fn bad_arguments() -> Vec<Row> {
         ("version: empty", version(""), "is not a version"),
         ("version: garbage", version("x-1"), "\"x-1\" is not a version"),
         ("version: not as printed", version("00000000000000E0-1"), "use the unchanged version"),
-        ("keyspace", Keyspace::new("A").unwrap_err(), "is no namespace"),
+        ("keyspace", Keyspace::new("A").unwrap_err(), "is not a namespace"),
     ]
 }
 

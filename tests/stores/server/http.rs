@@ -76,9 +76,9 @@ async fn invalid_request_names_its_problem_and_writes_nothing() {
         |field| format!(r#"{{"operations":[{{"op":"put","key":"k","value":1,{field}}}]}}"#);
     let rows: [(&str, &str, &[u8], u16, &str); 24] = [
         ("PUT", "/entries/k", b"hello", 400, "a string needs quotes"),
-        ("PUT", "/entries/k", b"", 400, "this is no JSON"),
-        ("PUT", "/entries/k", b"\xff\xfe1\0", 400, "this is no JSON"),
-        ("PUT", "/entries/k", b"null", 400, "null, which is no value"),
+        ("PUT", "/entries/k", b"", 400, "this is not valid JSON"),
+        ("PUT", "/entries/k", b"\xff\xfe1\0", 400, "this is not valid JSON"),
+        ("PUT", "/entries/k", b"null", 400, "null, which is not a value"),
         ("PUT", "/entries/k", b"12345678901234567890", 400, "would be rounded"),
         ("PUT", "/entries/k", deep.as_bytes(), 400, "64"),
         ("PUT", "/entries/k?tll=1", b"1", 400, "the parameter \"tll\" is unknown"),

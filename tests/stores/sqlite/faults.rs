@@ -168,7 +168,7 @@ async fn unusable_database_path_is_rejected() {
         (missing_folder.clone(), true, "create it, or correct the path"),
         (missing_folder, false, "does not exist"),
         (fixture.folder.path().to_owned(), true, "is a folder"),
-        ("".into(), true, "no path"),
+        ("".into(), true, "not a path"),
     ] {
         let options = SqlOptions { create_table, ..fixture.options() };
         let error = fixture.open(database_at(&path, Duration::ZERO), options).await.unwrap_err();

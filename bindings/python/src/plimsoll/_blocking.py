@@ -126,7 +126,7 @@ class Store:
     ) -> plimsoll.Entry:
         """Writes a value and returns the new entry. A failed condition raises AlreadyExists, Conflict or NotFound.
 
-        `if_version=None` is no condition: for a key that was absent, pass `if_absent=True`. Without `ttl`, the key
+        `if_version=None` sets no condition: for a key that was absent, pass `if_absent=True`. Without `ttl`, the key
         becomes permanent.
         """
         return self._store.for_write().put(key, value, ttl, if_absent, if_version, True).wait()
@@ -134,7 +134,7 @@ class Store:
     def delete(self, key: str, *, if_version: str | None = None) -> bool:
         """Deletes a key, and returns whether it was present. A failed condition raises Conflict or NotFound.
 
-        `if_version=None` is no condition.
+        `if_version=None` sets no condition.
         """
         return self._store.current().delete(key, if_version).wait()
 

@@ -181,7 +181,7 @@ class Run:
                 actor._baton.acquire()
             raise _RunIsOver
         if actor is not self._current or not self._native.owns(call):
-            what = "a watch or a lock is older than the test" if actor else "a thread that is no actor calls a store"
+            what = "a watch or a lock is older than the test" if actor else "a thread that is not an actor calls a store"
             self._reject(f"{what}, at {_site(sys._getframe())[0]}")
 
         while not (result := call.attempt()):

@@ -243,5 +243,5 @@ fn log_removal_attempt(shared: &SharedState, host_index: u8, outcome: &str) {
 /// Returns true if the removal of a member failed only because the member was already removed.
 fn is_already_removed(error: &Error) -> bool {
     let is_rejection = matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Unavailable);
-    is_rejection && error.message().contains("is no member")
+    is_rejection && error.message().contains("is not a member")
 }

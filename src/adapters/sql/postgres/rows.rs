@@ -120,7 +120,7 @@ fn read_payload(payload_type: PayloadType, row: &Row, index: usize) -> Result<Op
 /// Returns the error for a row without a payload: the payload is NULL, or was too long to fetch.
 fn missing_payload_error(length: Option<i32>) -> Error {
     match length {
-        None => Error::internal("the payload is NULL, which is no value"),
+        None => Error::internal("the payload is NULL, which is not a value"),
         Some(length) => Error::internal(format!(
             "the payload has {length} bytes, the limit is {PAYLOAD_BYTES_MAX}"
         ))

@@ -269,7 +269,7 @@ fn immutable_uri(path: &Path) -> String {
 /// Returns the absolute path, so that SQLite does not interpret special names such as `:memory:`.
 fn absolute(path: &Path) -> Result<PathBuf, Error> {
     std::path::absolute(path).map_err(|error| {
-        path_error(format!("{:?} is no path of a database: {error}", path.display()))
+        path_error(format!("{:?} is not a path of a database: {error}", path.display()))
     })
 }
 

@@ -107,7 +107,7 @@ fn to_value(connection: &Connection, payload: ValueRef<'_>) -> Result<(Value, Sh
         ValueRef::Text(bytes) => payload::decode_shaped(bytes),
         ValueRef::Integer(integer) => Ok((Value::Integer(integer), Shape::Implied)),
         ValueRef::Real(float) => Ok((Value::Float(float), Shape::Implied)),
-        ValueRef::Null => Err(Error::internal("the payload is NULL, which is no value")),
+        ValueRef::Null => Err(Error::internal("the payload is NULL, which is not a value")),
     }
 }
 

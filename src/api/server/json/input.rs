@@ -255,5 +255,5 @@ fn decode_value(json: &str) -> Result<(Value, Shape)> {
 fn unknown(what: &str, name: &str, known: &[&str]) -> Error {
     let suggestion = did_you_mean(name, known.iter().copied());
     let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-    Error::invalid(format!("the {what} {name:?} is unknown{suggestion} (known are {known})"))
+    Error::invalid(format!("the {what} {name:?} is unknown{suggestion} (expected one of {known})"))
 }

@@ -40,8 +40,8 @@ impl FolderContents {
         // directory was replaced. The user can restore it, or start over without these replicas.
         if metadata.member != own_id {
             return Err(Error::invalid(format!(
-                "the directory has the replicas of member {:016x}, but this node is {:016x}: its \
-                 Raft directory was replaced; restore that, or move the directory of the replicas \
+                "the folder has the replicas of member {:016x}, but this node is {:016x}: its \
+                 Raft directory was replaced; restore that, or move the folder of the replicas \
                  away to copy the data from the other members",
                 metadata.member.0, own_id.0
             )));
@@ -68,7 +68,7 @@ impl FolderContents {
 
 fn decode_metadata(recovered: &Recovered) -> Result<Option<ReplicaMetadata>> {
     recovered.check_identity().map_err(|error| {
-        Error::internal(format!("the directory of the replicas is damaged: {error}"))
+        Error::internal(format!("the folder of the replicas is damaged: {error}"))
     })?;
     recovered.identity.clone().map(ReplicaMetadata::decode).transpose().map_err(|_| {
         Error::invalid(

@@ -161,20 +161,20 @@ impl Node {
 
             MemberChange::Promote(_) if is_voter => Err(format!("{id} is a voter already")),
             MemberChange::Promote(_) if !is_member => {
-                Err(format!("{id} is no member: add it as a learner first"))
+                Err(format!("{id} is not a member: add it as a learner first"))
             }
             MemberChange::Promote(_) => Ok(()),
 
-            MemberChange::Demote(_) if !is_voter => Err(format!("{id} is no voter")),
+            MemberChange::Demote(_) if !is_voter => Err(format!("{id} is not a voter")),
             MemberChange::Demote(_) if is_only_voter => Err(only_voter_error()),
             MemberChange::Demote(_) => Ok(()),
 
-            MemberChange::Remove(_) if !is_member => Err(format!("{id} is no member")),
+            MemberChange::Remove(_) if !is_member => Err(format!("{id} is not a member")),
             MemberChange::Remove(_) if is_only_voter => Err(only_voter_error()),
             MemberChange::Remove(_) => Ok(()),
 
             // `Move` gives a member a new address or name.
-            MemberChange::Move(_) if !is_member => Err(format!("{id} is no member")),
+            MemberChange::Move(_) if !is_member => Err(format!("{id} is not a member")),
             MemberChange::Move(_) => Ok(()),
         }
     }

@@ -192,7 +192,7 @@ impl Node {
         quota: Quota,
     ) -> Result<Self, StartError> {
         let Some(cluster) = identity.cluster else {
-            return Err(StartError::new("the data directory belongs to no cluster"));
+            return Err(StartError::new("the data folder belongs to no cluster"));
         };
 
         // Start from the newest snapshot. A node that is still joining the cluster has no snapshot.

@@ -407,7 +407,7 @@ fn decode_key(reader: &mut Reader) -> Result<TableKey, DecodeError> {
         // Reject a float key such as 2.0, whose canonical form is the integer key 2.
         TAG_FLOAT => match TableKey::float(decode_float(reader)?) {
             Some(key @ TableKey::Float(_)) => key,
-            _ => return Err(reader.expected("a float key that is no integer")),
+            _ => return Err(reader.expected("a float key that is not an integer")),
         },
         TAG_STRING => TableKey::String(reader.bytes("a string key")?),
         _ => return Err(reader.expected("a table key")),

@@ -252,7 +252,7 @@ fn start_revision(machine: &StateMachine, after: Option<Version>) -> Result<u64>
     }
     if revision > machine.revision() {
         let future_version = Version::Numbered { epoch, revision };
-        return Err(Error::invalid(format!("{future_version} is no version of this store yet")));
+        return Err(Error::invalid(format!("{future_version} is not a version of this store yet")));
     }
     let is_history_discarded = machine.changes_after(revision).is_none();
     if is_history_discarded {

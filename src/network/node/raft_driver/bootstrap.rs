@@ -199,7 +199,7 @@ impl Driver {
                 target: NODE,
                 node,
                 "bootstrap cannot continue: nodes have agreed to different clusters; empty the data \
-                 directories of the nodes in all but one of them"
+                 folders of the nodes in all but one of them"
             ),
             // We have heard from a member of an existing cluster.
             BootstrapStatus::Join { cluster, via: member } => {

@@ -37,7 +37,7 @@ impl HostAddress {
         let port = match port {
             Some(port) if !is_number(port) => return Err(no_address(text)),
             Some(port) => port.parse().ok().filter(|port| *port > 0).ok_or_else(|| {
-                Error::invalid(format!("{port:?} is no port; write a number from 1 to 65535"))
+                Error::invalid(format!("{port:?} is not a port; write a number from 1 to 65535"))
             })?,
             None => default_port,
         };
@@ -95,7 +95,7 @@ fn is_host_name(host: &str) -> bool {
 
 fn no_address(text: &str) -> Error {
     Error::invalid(format!(
-        "{text:?} is no address; write host or host:port, such as 10.0.0.2:7946 or [::1]:7946"
+        "{text:?} is not an address; write host or host:port, such as 10.0.0.2:7946 or [::1]:7946"
     ))
 }
 
@@ -152,7 +152,7 @@ mod tests {
         ] {
             let error = HostAddress::parse(text, 7946).expect_err(text);
             assert!(
-                error.message().contains("is no address; write host or host:port"),
+                error.message().contains("is not an address; write host or host:port"),
                 "{text}: {error}"
             );
         }

@@ -158,7 +158,7 @@ fn quota_bytes(value: &FieldValue<'_>) -> Result<Option<u64>> {
         _ if text == "auto" => Ok(None),
         Some(bytes) if (1.0..1e18).contains(&bytes) => Ok(Some(bytes as u64)),
         _ => Err(Error::invalid(
-            "this is no quota; write a size with its unit, such as 500MB or 2GiB, or auto, or off",
+            "this is not a quota; write a size with its unit, such as 500MB or 2GiB, or auto, or off",
         )),
     }
 }

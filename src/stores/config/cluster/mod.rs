@@ -176,7 +176,7 @@ fn check_name(name: &str) -> Result<()> {
     let starts_well = name.bytes().next().is_some_and(|b| b.is_ascii_alphanumeric());
     if !starts_well || !name.bytes().all(is_inner) {
         return Err(Error::invalid(format!(
-            "{name:?} is no name: it must start with a letter or a digit, followed by those, '.', \
+            "{name:?} is not a name: it must start with a letter or a digit, followed by those, '.', \
              '_' or '-', such as n1"
         )));
     }

@@ -146,7 +146,7 @@ fn bind_addr(value: &FieldValue<'_>) -> Result<IpAddr> {
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
     bare.parse().map_err(|_| {
         Error::invalid(format!(
-            "{text:?} is no IP address; write one of this machine, such as 127.0.0.1, or 0.0.0.0 for \
+            "{text:?} is not an IP address; write one of this machine, such as 127.0.0.1, or 0.0.0.0 for \
              all of them"
         ))
     })

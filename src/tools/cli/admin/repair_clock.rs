@@ -53,7 +53,7 @@ pub async fn repair_clock(args: RepairClockArgs) -> Result<Exit> {
     let data_dir = &cluster.raft.data_dir;
     if is_unused(&raft_folder(data_dir)) {
         return Err(Error::invalid(format!(
-            "{} is no data directory; name the node's configuration with --config",
+            "{} is not a data folder; name the node's configuration with --config",
             data_dir.display()
         )));
     }

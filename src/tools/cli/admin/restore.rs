@@ -49,7 +49,7 @@ pub(super) fn create_cluster(
     // A folder in use is reported by its lock.
     if !is_locked(&folder) && (has_snapshot(&folder) || !is_unused(&replicas)) {
         return Err(Error::invalid(format!(
-            "{}: the data directory is not empty; restore into a new one, or stop its programs and \
+            "{}: the data folder is not empty; restore into a new one, or stop its programs and \
              move {} away",
             data_dir.display(),
             data_dir.join("_sys").display()
@@ -75,7 +75,7 @@ fn save(new: NewCluster<FsDisk>, folder: &Path, last_token: u64) -> Result<Exit>
     say!("{}: {} is the only member of a new cluster", folder.display(), member.name);
     progress(&format!("its fencing tokens are greater than {last_token}"));
     if !member.address.is_empty() {
-        progress("start this node first; the others join it with empty data directories");
+        progress("start this node first; the others join it with empty data folders");
     }
     Ok(Exit::Done)
 }
@@ -102,7 +102,7 @@ pub fn recover(args: &RecoverArgs) -> Result<Exit> {
     }
     let folder = raft_folder(&args.data_dir);
     if !folder.is_dir() {
-        return Err(Error::invalid(format!("{} is no data directory", args.data_dir.display())));
+        return Err(Error::invalid(format!("{} is not a data folder", args.data_dir.display())));
     }
     // The data stays. With new random ids, no other member mistakes the new cluster for the old one.
     let RandomNumbers { cluster: cluster_id, epoch, .. } = RandomNumbers::from_system();

@@ -124,7 +124,7 @@ pub struct RestoreArgs {
     /// The backup; `-` reads it from standard input
     #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
-    /// The configuration of the first node of the new cluster. Its data directory must be empty.
+    /// The configuration of the first node of the new cluster. Its data folder must be empty.
     /// Without it, the data goes to .plimsoll/
     #[arg(long, help_heading = super::LOCATION, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
     pub config: Option<PathBuf>,
@@ -177,7 +177,7 @@ pub struct RepairClockArgs {
 /// Arguments of `plimsoll recover`.
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
-    /// The data directory of the remaining member, as in raft.data_dir
+    /// The data folder of the remaining member, as in raft.data_dir
     #[arg(long = "folder", alias = "data-dir", value_name = "DIR", allow_hyphen_values = true, value_hint = ValueHint::DirPath)]
     pub data_dir: PathBuf,
     /// Confirm that a majority of the members is lost permanently

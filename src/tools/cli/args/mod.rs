@@ -371,7 +371,7 @@ fn parse_meta(argument: &str) -> Result<(String, Value), String> {
                     // them.
                     json::check_numbers(text)
                         .map_err(|error| visible(error.message().as_bytes()))?;
-                    value.ok_or("null is no value; leave the argument out")?
+                    value.ok_or("null is not a value; leave the argument out")?
                 }
                 // Strings need no quotes: `role=editor` is allowed.
                 Err(_) => text.into(),

@@ -60,7 +60,8 @@ fn decode(line: &str) -> Result<Item> {
         )));
     }
     let wrong = |problem: &str| Error::invalid(format!("{problem}; {EXPECTED}"));
-    let key = key.and_then(decode_bytes).ok_or_else(|| wrong("the key is missing or no string"))?;
+    let key =
+        key.and_then(decode_bytes).ok_or_else(|| wrong("the key is missing or not a string"))?;
     let value = value.ok_or_else(|| wrong("the value is missing or null"))?;
     json::check_numbers(value)?;
     let (value, shape) = payload::decode_shaped(value.as_bytes()).or_else(|error| {
@@ -70,7 +71,7 @@ fn decode(line: &str) -> Result<Item> {
     })?;
     let expires_at = expires_at.map(|text| match text.parse::<f64>() {
         Ok(seconds) if seconds >= 0.0 => Ok(UnixMillis((seconds * 1_000.0).round() as u64)),
-        _ => Err(Error::invalid("expires_at is no Unix time; write a number of seconds")),
+        _ => Err(Error::invalid("expires_at is not a Unix time; write a number of seconds")),
     });
     let metadata = metadata.map(|text| Bytes::from(text.to_owned()));
     Ok(Item { key, value, shape, metadata, expires_at: expires_at.transpose()? })

@@ -138,7 +138,7 @@ impl Process {
         let answer = serde_json::from_slice(line).ok().filter(Json::is_object).ok_or_else(|| {
             let line: String = String::from_utf8_lossy(line).trim().chars().take(200).collect();
             Error::invalid(format!(
-                "the driver printed {line:?}, which is no JSON object; print logs to standard error"
+                "the driver printed {line:?}, which is not a JSON object; print logs to standard error"
             ))
         })?;
         let Some(message) = answer.get("error").filter(|message| !message.is_null()) else {

@@ -112,7 +112,7 @@ impl Driver for Redis {
             }
             ([_, ..], Some(_)) => {
                 return Err(Error::invalid(
-                    "the server is no sentinel; name its port, such as 26379",
+                    "the server is not a sentinel; name its port, such as 26379",
                 ));
             }
             (_, wanted) => wanted,

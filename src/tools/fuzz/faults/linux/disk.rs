@@ -171,7 +171,7 @@ impl Disk {
 
         let seen = lock(&self.shared.seen);
         let stranger = (!cut.losses.is_empty() && !seen.has_writer && syncs == 0)
-            .then(|| "the process that writes {dir} is no child of the command".to_owned());
+            .then(|| "the process that writes {dir} is not a child of the command".to_owned());
         Ok(PowerCut {
             syncs,
             kinds_of_syncs,
