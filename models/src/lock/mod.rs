@@ -219,8 +219,8 @@ impl ModelGroup for LockModel {
         NamedModel {
             name: LOCK_DEATH,
             about: "the same; a client dies, and the other one can prove that",
-            standard: SearchScope { bounds: DEATH, unique_states: 1 },
-            deep: SearchScope { bounds: Bounds { ticks: 2, ..DEATH }, unique_states: 2 },
+            standard: SearchScope { bounds: DEATH, unique_states: 143_037 },
+            deep: SearchScope { bounds: Bounds { ticks: 2, ..DEATH }, unique_states: 1_373_599 },
         },
     ];
 

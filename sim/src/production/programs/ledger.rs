@@ -34,6 +34,8 @@ pub(super) struct Ledger {
     pub watches: Vec<WatchRecord>,
     /// True once a clock has been wrong. Entries may then expire late, but still not early.
     pub had_wrong_clock: bool,
+    /// Newest log time that a node has applied.
+    pub log_time: Option<plimsoll::clock::UnixMillis>,
     /// Last time at which a disk has hung.
     pub hung_ms: Option<u64>,
     /// First revision with exact deadlines. A cluster lacks them until a leader has met all members.

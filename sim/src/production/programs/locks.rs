@@ -96,14 +96,18 @@ impl Program {
         let kill = async {
             Handle::current().pause(holder);
             sleep(pause).await;
-            NetSim::current().clog_link(holder, holder);
+            let mut latency = SECOND / 4..SECOND / 2;
+            let mut swap_latency = || {
+                NetSim::current()
+                    .update_config(|it| std::mem::swap(&mut it.send_latency, &mut latency))
+            };
+            swap_latency();
             Handle::current().resume(holder);
             drop(may_write);
             sleep(SECOND / 50).await;
             self.log(EventKind::Major, format_args!("kills the holder of a lock in a write"));
             self.shared.computers.kill(holder);
-            sleep(self.up_to(500)).await;
-            NetSim::current().unclog_link(holder, holder);
+            swap_latency();
             Ok(())
         };
         let wait = async |store: &StoreHandle| -> Result<_> {
@@ -238,7 +242,7 @@ impl Program {
         // An entry that has expired may still be in the log.
         let age_ms =
             self.shared.computers.true_ms() - self.shared.lock().ledger.changed_ms(&ledger_key());
-        if self.shared.lock().lock_value() == value
+        if self.shared.lock().has_unexpired_lock(value.as_ref())
             && Duration::from_millis(age_ms) < ttl + REACTION_TIME
         {
             self.fail(
@@ -251,6 +255,12 @@ impl Program {
 impl State {
     fn lock_value(&self) -> Option<Value> {
         self.ledger.entry_at(&ledger_key(), u64::MAX).map(|entry| entry.value.clone())
+    }
+
+    /// A renewal that a hanging disk has held back can be expired as soon as it is applied.
+    fn has_unexpired_lock(&self, value: Option<&Value>) -> bool {
+        let entry = self.ledger.entry_at(&ledger_key(), u64::MAX);
+        entry.is_some_and(|it| Some(&it.value) == value && it.expires_at > self.ledger.log_time)
     }
 
     fn add_holder(&mut self, lock: &Arc<Lock>) -> (i64, Option<Value>) {

@@ -248,6 +248,7 @@ impl NodeObserver for Observer {
         let StateChange::Applied(applied) = change else { return };
         let (state, index) = (&mut *self.shared.lock(), applied.index);
         state.has_evicted_session |= applied.outcome.reply.is_session_rejection();
+        state.ledger.log_time = state.ledger.log_time.max(Some(applied.log_time));
         let is_new = !state.applied.contains(index);
         let result = state.applied.record_and_check(self.computer, applied);
         state.check(result);
