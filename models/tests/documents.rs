@@ -73,7 +73,8 @@ fn each_engine_bug_is_refuted_or_explained() {
     let bugs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../bugs");
     // These belong to `cargo madsim`, and a model may refute them too.
     listed.retain(|name| !bugs.join("node").join(name).exists());
-    let folders = ["cluster", "consensus", "lock", "machine", "raft", "storage", "supervisor"];
+    let folders =
+        ["cluster", "consensus", "inheritance", "lock", "machine", "raft", "storage", "supervisor"];
     let files = folders.iter().flat_map(|folder| bugs.join(folder).read_dir().unwrap());
     let mut files: Vec<_> =
         files.map(|it| it.unwrap().file_name().into_string().unwrap()).collect();

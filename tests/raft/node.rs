@@ -441,7 +441,7 @@ fn member_keeps_its_role_after_an_address_change() {
         change(MemberChange::Move(elsewhere(id))).unwrap();
     }
     let failure = change(MemberChange::Move(elsewhere(stranger))).unwrap_err();
-    assert!(matches!(&failure.reason, FailureReason::Refused(why) if why.contains("no member")));
+    assert!(matches!(&failure.reason, FailureReason::Refused(why) if why.contains("not a member")));
     for id in [A, B, C, new] {
         let (status, members) = (cluster.node(id).status(), cluster.node(id).members());
         assert_eq!((status.voters, status.learners), ([A, B, C].into(), [new].into()), "{id}");

@@ -71,6 +71,9 @@ fn id_of_the_nodes_and_its_namespace_name_the_same_store() {
     says(here, &format!("get app:session k {remote}"), 2, "did you mean app:sessions");
     says(here, &format!("export sessions {remote}"), 0, "sessions has no entries");
     says(here, &format!("set sessions k v {remote}"), 0, "other data than app:sessions");
+    says(here, &format!("copy app:deployments deployments {remote}"), 2, "copied to itself");
+    says(here, &format!("copy misspelled deployments {remote}"), 0, "misspelled has no entries");
+    says(here, &format!("has kv:carts k {remote}"), 1, "--cluster has no effect");
     quiet(here, &format!("set crdt:carts k v {remote}"));
     says(here, &format!("get carts k {remote}"), 1, "other data than crdt:carts");
     says(&here.join("c/n1"), "has app:deployments k", 1, "plimsoll.yaml is ignored");
@@ -161,4 +164,9 @@ async fn watch_and_lock_say_once_that_their_node_is_gone() {
     let error = watch.next(Some(Duration::from_secs(6))).await.unwrap_err();
     assert!(error.message().contains(&address), "{error}");
     assert_eq!(["watch", "lock"].map(|it| said(it).matches("warning").count()), [1, 1]);
+
+    let mut by_id = Running::start(here, &format!("lock app:deployments k2 {remote} -- true"));
+    wait_until("the lookup fails", || said("lock").contains("app:deployments"));
+    let _node = Running::start(here, "node --config c/n1/plimsoll.yaml");
+    assert!(by_id.0.wait().unwrap().success());
 }

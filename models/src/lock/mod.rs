@@ -250,6 +250,8 @@ impl ModelGroup for LockModel {
         EngineBug("late-renewal-revives-a-lost-lock").violates(FENCED, LOCK, EXPIRY, 8),
         EngineBug("unknown-lock-write-counts-as-failed").violates(TIDY, LOCK_RELEASE, RELEASE, 4),
         EngineBug("release-ignores-a-write-in-flight").violates(TIDY, LOCK_RELEASE, RELEASE, 3),
+        EngineBug("waiter-adopts-the-entry-of-a-dead-holder")
+            .violates(SETTLED, LOCK_DEATH, DEATH, 11),
         EngineBug("lock-is-inherited-without-proof").violates(EXCLUSIVE, LOCK_DEATH, DEATH, 10),
         EngineBug("lock-is-inherited-before-the-last-write")
             .violates(SETTLED, LOCK_DEATH, DEATH, 11),

@@ -82,7 +82,7 @@ impl OpenTarget {
                 Ok(Self::Store(opened))
             }
             Target::KvNamespace(name) => {
-                kv::OpenNamespace::open(&args.location.config, name).await.map(Self::Namespace)
+                kv::OpenNamespace::open(&args.location, name).await.map(Self::Namespace)
             }
         }
     }

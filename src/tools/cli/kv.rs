@@ -1,6 +1,6 @@
 //! Commands on namespaces of `KV`, which the command line calls `kv:NAMESPACE`.
 
-use super::args::{ConfigArgs, DeleteArgs, GetArgs, KeyArgs, ListArgs, ValueArgs};
+use super::args::{DeleteArgs, GetArgs, KeyArgs, ListArgs, LocationArgs, ValueArgs, is_set};
 use super::input::value_bytes;
 use super::output::Listing;
 use super::{Exit, absent, namespaces, open, output, stdout};
@@ -38,6 +38,15 @@ pub async fn warn_if_in_memory(engine: &Plimsoll) {
     }
 }
 
+/// Warns that `--cluster` is ignored. The loading of the configuration does so for the variable.
+pub fn warn_of_cluster(location: &LocationArgs) {
+    if !location.cluster.addresses().is_empty() && !is_set("PLIMSOLL_CLUSTER") {
+        output::warning(
+            "--cluster has no effect on a namespace of KV, so this command uses local data",
+        );
+    }
+}
+
 /// Returns true if the data of a store is lost when this process ends.
 pub fn is_in_memory(store: &StoreHandle) -> bool {
     store.backend() == Backend::Memory
@@ -51,8 +60,9 @@ pub struct OpenNamespace {
 }
 
 impl OpenNamespace {
-    pub async fn open(config: &ConfigArgs, name: &[u8]) -> Result<Self, Error> {
-        let engine = open(config).await?;
+    pub async fn open(location: &LocationArgs, name: &[u8]) -> Result<Self, Error> {
+        warn_of_cluster(location);
+        let engine = open(&location.config).await?;
         check_unambiguous(&engine, name)?;
         let namespaces = namespaces(&engine)?;
         let namespace = namespaces.namespace(name).await?;
@@ -67,7 +77,7 @@ impl OpenNamespace {
 
 /// Runs `plimsoll get kv:NAMESPACE`.
 pub async fn get(namespace: &[u8], key: &[u8], args: &GetArgs) -> Result<Exit, Error> {
-    let opened = OpenNamespace::open(&args.common.location.config, namespace).await?;
+    let opened = OpenNamespace::open(&args.common.location, namespace).await?;
     let record = opened.namespace.get(key).await?;
     opened.close().await;
     let record = record.ok_or_else(|| absent(key))?;
@@ -85,7 +95,7 @@ pub async fn get(namespace: &[u8], key: &[u8], args: &GetArgs) -> Result<Exit, E
 
 /// Runs `plimsoll entry kv:NAMESPACE`.
 pub async fn entry(namespace: &[u8], key: &[u8], args: &KeyArgs) -> Result<Exit, Error> {
-    let opened = OpenNamespace::open(&args.location.config, namespace).await?;
+    let opened = OpenNamespace::open(&args.location, namespace).await?;
     let record = opened.namespace.get(key).await?;
     opened.close().await;
     output::record(key, &record.ok_or_else(|| absent(key))?, &args.format);
@@ -94,7 +104,7 @@ pub async fn entry(namespace: &[u8], key: &[u8], args: &KeyArgs) -> Result<Exit,
 
 /// Runs `plimsoll has kv:NAMESPACE`.
 pub async fn has(namespace: &[u8], key: &[u8], args: &KeyArgs) -> Result<Exit, Error> {
-    let opened = OpenNamespace::open(&args.location.config, namespace).await?;
+    let opened = OpenNamespace::open(&args.location, namespace).await?;
     let record = opened.namespace.get(key).await?;
     opened.close().await;
     Ok(output::answer(record.is_some()))
@@ -112,7 +122,7 @@ pub async fn put(
     if common.format.json {
         json::check(&value).map_err(|error| error.context("the value of --json"))?;
     }
-    let opened = OpenNamespace::open(&common.location.config, namespace).await?;
+    let opened = OpenNamespace::open(&common.location, namespace).await?;
     warn_if_in_memory(&opened.engine).await;
     opened.namespace.put(key, value, options).await?;
     opened.close().await;
@@ -121,7 +131,7 @@ pub async fn put(
 
 /// Runs `plimsoll delete kv:NAMESPACE`.
 pub async fn delete(namespace: &[u8], key: &[u8], args: &DeleteArgs) -> Result<Exit, Error> {
-    let opened = OpenNamespace::open(&args.location.config, namespace).await?;
+    let opened = OpenNamespace::open(&args.location, namespace).await?;
     opened.namespace.delete(key).await?;
     opened.close().await;
     Ok(Exit::Done)
@@ -133,7 +143,7 @@ pub async fn list(namespace: &[u8], args: &ListArgs) -> Result<Exit, Error> {
         .map_err(|_| Error::invalid(CURSOR_EXPECTED))?;
     let prefix = args.prefix()?;
     let mut left = args.entries_max(KV_PAGE_KEYS_DEFAULT);
-    let opened = OpenNamespace::open(&args.location.config, namespace).await?;
+    let opened = OpenNamespace::open(&args.location, namespace).await?;
     let mut listing = Listing::for_namespace(&args.format);
     loop {
         let limit = left.min(KV_PAGE_KEYS_MAX) as f64;

@@ -10,13 +10,15 @@ use crate::adapters::sql::SqliteFile;
 use crate::core::types::error::{Error, ErrorKind};
 use crate::network::protocol::{StoreKind, StoreRow, StoresQuery};
 use crate::stores::config::{ClusterOptions, Config, CrdtStoreOptions, EntryKind, RaftRole};
-use crate::stores::engine::Plimsoll;
+use crate::stores::engine::{Plimsoll, configured_stores};
 use crate::stores::store::{Backend, StoreHandle};
 
 /// An open store, together with the engine that must be closed after use.
 pub struct OpenStore {
     pub engine: Plimsoll,
     pub store: StoreHandle,
+    /// Kind and namespace of a replicated store, which can have several names.
+    pub place: Option<(StoreKind, String)>,
     /// Runs beside the command, so that it costs no round trip.
     name_check: JoinHandle<Option<()>>,
 }
@@ -33,7 +35,15 @@ impl OpenStore {
         addresses: &[String],
         name: &str,
     ) -> Result<Self, Error> {
-        let mut opened = Self::open_in(open_engine(location, addresses).await?, name).await?;
+        let engine = open_engine(location, addresses).await?;
+        let is_id = !addresses.is_empty() && StoreKind::split(name).is_none();
+        let mut opened = Self::open_in(engine, name).await.map_err(|error| match error.kind() {
+            ErrorKind::Invalid if is_id => Error::invalid(format!(
+                "{}; for a local store, leave out --cluster and unset PLIMSOLL_CLUSTER",
+                error.message()
+            )),
+            _ => error,
+        })?;
         if let Some((_, namespace)) = StoreKind::split(name).filter(|_| !addresses.is_empty()) {
             opened.store = opened.store.with_id(&format!("cluster:{namespace}"));
         }
@@ -43,7 +53,14 @@ impl OpenStore {
     pub async fn open_in(engine: Plimsoll, name: &str) -> Result<Self, Error> {
         let store = open_store(&engine, name).await?;
         let name_check = tokio::spawn(warn_of_namesake(engine.clone(), name.to_owned()));
-        Ok(Self { engine, store, name_check })
+        let place = match configured_stores(engine.config().entries())
+            .into_iter()
+            .find(|it| it.id == name)
+        {
+            Some(row) => (row.kind != StoreKind::Unreplicated).then_some((row.kind, row.namespace)),
+            None => engine.resolve_name(name).await.ok().map(|(kind, it)| (kind, it.to_string())),
+        };
+        Ok(Self { engine, store, place, name_check })
     }
 
     /// Warns if writes to this store are lost when the process ends.
@@ -124,19 +141,21 @@ pub async fn open_engine(location: &LocationArgs, addresses: &[String]) -> Resul
 /// Warns if a name stands for a store that is not configured, while another store has that name too.
 async fn warn_of_namesake(engine: Plimsoll, name: String) -> Option<()> {
     let (kind, namespace) = StoreKind::split(&name).filter(|_| engine.config().has_any_store)?;
-    let other_kind = if kind == StoreKind::Raft { StoreKind::Durable } else { StoreKind::Raft };
-    let rows = engine.stores(other_kind, &StoresQuery::Named(namespace.into())).await.ok()?;
+    let rows =
+        engine.stores(StoreKind::Durable, &StoresQuery::Named(namespace.into())).await.ok()?;
     let is_own = |row: &StoreRow| row.kind == kind && row.namespace == namespace;
     if rows.iter().any(|row| is_own(row) && !row.id.is_empty()) {
         return None;
     }
     let has_name =
         |row: &StoreRow| row.namespace == namespace || row.id.split(':').nth(1) == Some(namespace);
-    let other = rows.iter().find(|row| has_name(row) && !is_own(row))?;
-    let other = if other.id.is_empty() {
-        format!("{}{namespace}", other.kind.prefix())
-    } else {
-        other.id.clone()
+    // Whoever writes the prefix of a kind knows that there are several.
+    let may_be_meant = |row: &StoreRow| kind == StoreKind::Raft || !row.id.is_empty();
+    let other = rows.iter().find(|row| has_name(row) && !is_own(row) && may_be_meant(row))?;
+    let alias = format!("{}{}", other.kind.prefix(), other.namespace);
+    let other = match (other.id.as_str(), alias.as_str()) {
+        ("", name) | (name, "") => name.to_owned(),
+        (id, alias) => format!("{id} ({alias})"),
     };
     let own = if kind == StoreKind::Raft { "Raft" } else { "CRDT" };
     output::warning(&format!(

@@ -78,6 +78,7 @@ impl Program {
 
     /// Two engines wait for a process that pauses, and then dies with a write that the node has not read yet.
     pub(super) async fn inherit_a_lock(self) -> Result<()> {
+        let _node = self.open_and_write().await?;
         let engines = [self.open_and_write().await?, self.open_and_write().await?];
         let (program, holder) = (self.clone(), self.shared.computers.create_process(0));
         let ((has_lock, token), (may_write, turn)) = (oneshot::channel(), oneshot::channel::<()>());

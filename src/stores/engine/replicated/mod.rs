@@ -213,6 +213,10 @@ impl Store for ReplicatedStore {
     }
 
     async fn settle(&self) -> Result<bool> {
+        // Without a node no write is under way, and a start would load all data once more.
+        if !self.node.folders().are_locked() && matches!(self.source().await?, Source::Files(_)) {
+            return Ok(true);
+        }
         let call = self.node.call(self.node.role_of_writes()).await?;
         let result = call.route.session().access().settle(PATIENCE).await;
         call.finish(result).await

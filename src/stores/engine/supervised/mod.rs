@@ -241,7 +241,8 @@ impl SupervisedNode {
             self.clock_warning.call_once(|| {
                 warn_caller(&format!(
                     "the data in {} is {} s ahead of the clock, so entries and locks can expire that \
-                     much too late; if the clock is right now, stop its programs and run plimsoll repair-clock",
+                     much too late; if the clock is right now, stop its programs and run plimsoll repair-clock \
+                     with the same --folder or --config",
                     raft.data_dir.display(),
                     lead.as_secs()
                 ));

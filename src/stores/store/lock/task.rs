@@ -11,7 +11,9 @@ use super::{LockOptions, Shared};
 use crate::adapters::sql::lanes::Lane;
 use crate::core::lock::{Answer, End, Obstacle, Phase, Proof, Request};
 use crate::core::types::clock::Clock as _;
-use crate::core::types::entry::{Condition, Entry, PutOptions};
+#[cfg(feature = "sql")]
+use crate::core::types::entry::Condition;
+use crate::core::types::entry::{Entry, PutOptions};
 use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
 use crate::core::types::value::Value;
 use crate::stores::store::lock_lines::{Member as _, Ticket, has_lost_folder, lock_value};

@@ -18,9 +18,9 @@ use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::args::{LockArgs, Target};
+use super::args::{LocationArgs, LockArgs, Target};
 use super::open_store::OpenStore;
 use super::verbs::{text_of, warn_if_key_ends_with_cr};
 use super::{Exit, output};
@@ -38,14 +38,14 @@ const TIME_TO_STOP: Duration = Duration::from_secs(2);
 const TIME_TO_CLEAN_UP: Duration = Duration::from_secs(2);
 
 /// Runs `plimsoll lock`.
-pub async fn lock(args: LockArgs) -> Result<Exit, Error> {
+pub async fn lock(mut args: LockArgs) -> Result<Exit, Error> {
     let Target::Store(id) = &args.store else {
         return Err(Error::invalid("lock needs a store; a namespace of KV has no locks"));
     };
     let mut signals = Signals::catch()
         .map_err(|error| Error::unavailable(format!("signals can't be caught: {error}")))?;
     let opened = tokio::select! {
-        opened = OpenStore::open(&args.location, id) => Ok(opened?),
+        opened = open(&args.location, id, &mut args.wait) => Ok(opened?),
         code = signals.exit_code() => Err(code),
     };
     let exit = match opened {
@@ -67,6 +67,27 @@ pub async fn lock(args: LockArgs) -> Result<Exit, Error> {
     #[cfg(unix)]
     signals.end_if_interrupted();
     Ok(exit)
+}
+
+/// Opens the store. The wait for a node that looks up its id counts towards `wait`.
+async fn open(
+    location: &LocationArgs,
+    id: &str,
+    wait: &mut Option<Duration>,
+) -> Result<OpenStore, Error> {
+    let (start, limit, mut has_warned) = (Instant::now(), *wait, false);
+    loop {
+        let opened = OpenStore::open(location, id).await;
+        *wait = limit.map(|limit| limit.saturating_sub(start.elapsed()));
+        let may_retry = !location.cluster.addresses().is_empty() && *wait != Some(Duration::ZERO);
+        let Some(error) = opened.as_ref().err().filter(|it| may_retry && it.retryable()) else {
+            return opened;
+        };
+        if !std::mem::replace(&mut has_warned, true) {
+            output::warning(&format!("{}; trying again", error.message()));
+        }
+        sleep(Duration::from_millis(250)).await;
+    }
 }
 
 /// Waits for the lock, or until a signal arrives.

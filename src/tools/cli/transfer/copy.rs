@@ -39,6 +39,9 @@ pub async fn copy(args: CopyArgs) -> Result<Exit> {
         copy.target.warn_if_in_memory(&opened.engine).await;
     }
     let result = copy.run(args.prefix.as_encoded_bytes()).await;
+    if result.is_ok() && copy.progress.cursor.is_empty() {
+        copy.source.warn_if_empty(&args.from, &args.location).await;
+    }
     opened.close().await;
     copy.report(&args, result)
 }

@@ -37,6 +37,8 @@ impl<'a> Opened<'a> {
         let uses_cluster = has_store && !location.cluster.addresses().is_empty();
         if uses_cluster {
             check_cluster(location)?;
+        } else {
+            kv::warn_of_cluster(location);
         }
         let engine = match uses_cluster && !has_namespace {
             // All endpoints are in the cluster, so this engine needs no stores.
@@ -62,6 +64,12 @@ impl<'a> Opened<'a> {
             true => OpenStore::open_in(self.engine.clone(), id).await?,
             false => OpenStore::open(self.location, id).await?,
         };
+        // Such a copy would undo the writes that others make meanwhile.
+        if opened.place.is_some() && self.stores.iter().any(|it| it.place == opened.place) {
+            return Err(Error::invalid(format!(
+                "{id} is another name of the source, which can't be copied to itself"
+            )));
+        }
         let store = opened.store.clone();
         self.stores.push(opened);
         Ok(Endpoint::Store(store))
@@ -154,6 +162,16 @@ impl Endpoint {
                 ));
             }
             Self::Store(_) => {}
+        }
+    }
+
+    /// Warns if a source has no entries at all, as a store with a misspelled name.
+    pub async fn warn_if_empty(&self, name: &Target, location: &LocationArgs) {
+        if self.page(b"", b"").await.is_ok_and(|(items, _)| items.is_empty()) {
+            let options = location.command_line();
+            output::warning(&format!(
+                "{name} has no entries; `plimsoll stores{options}` lists the stores"
+            ));
         }
     }
 

@@ -13,15 +13,12 @@ pub async fn export(args: ExportArgs) -> Result<Exit> {
     let mut opened = Opened::new(&args.location, &[&args.store]).await?;
     let source = opened.open_endpoint(&args.store).await?;
     let result = print_entries(&source, args.prefix.as_encoded_bytes()).await;
-    let is_empty = result == Ok(0) && source.page(b"", b"").await.is_ok_and(|it| it.0.is_empty());
+    if result == Ok(0) {
+        source.warn_if_empty(&args.store, &args.location).await;
+    }
     opened.close().await;
     let count = result.map_err(|error| error.context("the export is incomplete"))?;
-    if is_empty {
-        let (name, options) = (&args.store, args.location.command_line());
-        output::warning(&format!(
-            "{name} has no entries; `plimsoll stores{options}` lists the stores"
-        ));
-    } else if io::stderr().is_terminal() && !stdout::has_failed() {
+    if io::stderr().is_terminal() && !stdout::has_failed() {
         output::progress(&format!("exported {} from {}", entries(count), args.store));
     }
     Ok(Exit::Done)
