@@ -39,7 +39,8 @@ impl OpenStore {
         let is_id = !addresses.is_empty() && StoreKind::split(name).is_none();
         let mut opened = Self::open_in(engine, name).await.map_err(|error| match error.kind() {
             ErrorKind::Invalid if is_id => Error::invalid(format!(
-                "{}; for a local store, leave out --cluster and unset PLIMSOLL_CLUSTER",
+                "{}; other names are NAMESPACE, crdt:NAMESPACE and crdt-durable:NAMESPACE; \
+                 for a local store, leave out --cluster and unset PLIMSOLL_CLUSTER",
                 error.message()
             )),
             _ => error,

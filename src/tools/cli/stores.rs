@@ -6,7 +6,7 @@ use super::args::StoresArgs;
 use super::open_store::open_engine;
 use super::{Exit, output};
 use crate::core::types::entry::ListQuery;
-use crate::core::types::error::{ErrorKind, Result};
+use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::PAGE_ITEMS_MAX;
 use crate::network::protocol::{StoreKind, StoreRow, StoresQuery};
 use crate::stores::config::EntryKind;
@@ -48,12 +48,12 @@ pub async fn stores(args: StoresArgs) -> Result<Exit> {
     {
         output::warning(&format!("{} is not a data folder yet", folder.display()));
     }
-    Ok(survey.failure.map_or(Exit::Done, Exit::Reported))
+    Ok(survey.failure.map_or(Exit::Done, |error| Exit::Reported(error.kind())))
 }
 
 struct Survey<'a> {
     engine: &'a Plimsoll,
-    failure: Option<ErrorKind>,
+    failure: Option<Error>,
 }
 
 impl Survey<'_> {
@@ -103,7 +103,12 @@ impl Survey<'_> {
 
     /// One store that fails must not hide the others.
     fn or_report<T>(&mut self, result: Result<T>) -> Option<T> {
-        result.inspect_err(output::error).map_err(|it| self.failure = Some(it.kind())).ok()
+        if let Err(error) = &result
+            && self.failure.replace(error.clone()).as_ref() != Some(error)
+        {
+            output::error(error);
+        }
+        result.ok()
     }
 }
 
