@@ -465,3 +465,23 @@ fn watch_runs_the_node_only_for_its_own_keys_and_stays_a_reader() {
     thread::sleep(Duration::from_millis(200));
     assert_eq!(store.has("n"), Ok(false));
 }
+
+#[tokio::test]
+async fn dropped_engine_frees_its_folder_beside_an_unread_watch() {
+    let site = Site::new();
+    let config = Config::load(&site.folder.join("c.yaml"), LoadOptions::default()).unwrap();
+    let engine = plimsoll::Plimsoll::open(config).await.unwrap();
+    let jobs = engine.store("app:jobs").await.unwrap();
+    jobs.set("first", 1, None).await.unwrap();
+    let _watch = jobs.watch(&WatchQuery::default()).await.unwrap();
+    // A watch with a full backlog no longer looks at its node.
+    for _ in 0..10 {
+        jobs.set("large", "x".repeat(100_000), None).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    let folder = site.raft_folder();
+    assert!(is_locked(&folder));
+    drop(engine);
+    let wait = move || wait_until("the folder is free", || !is_locked(&folder));
+    tokio::task::spawn_blocking(wait).await.unwrap();
+}

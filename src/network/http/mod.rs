@@ -87,23 +87,21 @@ impl HttpServer {
 
     /// Closes the server and all connections. The address is free afterwards.
     pub async fn close(&self) {
-        if let Some(task) = self.take_task() {
-            task.abort();
+        if let Some(task) = self.abort() {
             // The result is always the error that the task was aborted.
             _ = task.await;
         }
     }
 
-    fn take_task(&self) -> Option<JoinHandle<()>> {
+    /// Ends the server, and returns its task if that was still running.
+    pub(crate) fn abort(&self) -> Option<JoinHandle<()>> {
         // The value is valid even after a panic.
-        self.task.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.task.lock().unwrap_or_else(PoisonError::into_inner).take().inspect(JoinHandle::abort)
     }
 }
 
 impl Drop for HttpServer {
     fn drop(&mut self) {
-        if let Some(task) = self.take_task() {
-            task.abort();
-        }
+        self.abort();
     }
 }

@@ -65,6 +65,11 @@ impl LocalServer {
     /// Gives the clients time to read their goodbye, and ends the connections.
     pub(crate) async fn linger(&self) {
         _ = timeout(GOODBYE_TIMEOUT, self.permits.acquire_many(CONNECTIONS_MAX as u32)).await;
+        self.abort();
+    }
+
+    /// Removes the socket, and ends the connections without a goodbye.
+    pub(crate) fn abort(&self) {
         self.task.abort();
     }
 }

@@ -331,6 +331,16 @@ impl ClusterNode {
         }
     }
 
+    /// Stops the node at once. The tasks that write to the disks still finish their queues.
+    pub(crate) fn abort(&self) {
+        // A `close` that holds the listeners has aborted them.
+        if let Ok(listeners) = self.listeners.try_lock() {
+            listeners.iter().for_each(JoinHandle::abort);
+        }
+        self.driver.abort();
+        self.replicas.abort();
+    }
+
     /// Waits until the node has stopped.
     ///
     /// # Errors
@@ -352,12 +362,7 @@ impl std::fmt::Debug for ClusterNode {
 
 impl Drop for ClusterNode {
     fn drop(&mut self) {
-        for listener in self.listeners.get_mut() {
-            listener.abort();
-        }
-        // The tasks that write to the disks still finish their queues.
-        self.driver.abort();
-        self.replicas.abort();
+        self.abort();
     }
 }
 

@@ -159,6 +159,16 @@ impl RunningNode {
         self.node.close().await;
     }
 
+    /// Stops the node at once, although an unread watch or a suspended call may still refer to it.
+    pub(super) fn abort(&self) {
+        self.local_server.iter().for_each(LocalServer::abort);
+        #[cfg(feature = "http")]
+        if let Some(http) = &self.http {
+            http.abort();
+        }
+        self.node.abort();
+    }
+
     /// After the close, waits briefly until the other processes have learned of it.
     pub(super) async fn linger(&self) {
         if let Some(server) = &self.local_server {

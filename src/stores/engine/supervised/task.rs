@@ -187,9 +187,10 @@ impl Task {
     }
 
     async fn stop(&mut self) -> Result<Report, Error> {
-        let Some(own) = self.own.take() else { return Ok(Report::Left) };
+        let Some(own) = self.own.clone() else { return Ok(Report::Left) };
         let has_failed = own.has_stopped();
         own.close().await;
+        self.own = None;
         let closed = Arc::clone(&own);
         self.lingering = Some(tokio::spawn(async move {
             if let Some(running) = &closed.running {
@@ -223,9 +224,12 @@ impl Task {
     }
 }
 
-/// The task also ends with its runtime. No call must wait for it then.
+/// The task also ends with a dropped engine, or with its runtime. No call must wait for it then.
 impl Drop for Task {
     fn drop(&mut self) {
+        if let Some(running) = self.running() {
+            running.abort();
+        }
         self.claim = None;
         self.node.state.send_modify(|state| {
             (state.route, state.is_closed, state.has_task) = (None, true, false);
