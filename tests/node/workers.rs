@@ -469,7 +469,7 @@ fn watch_runs_the_node_only_for_its_own_keys_and_stays_a_reader() {
 #[tokio::test]
 async fn dropped_engine_frees_its_folder_beside_an_unread_watch() {
     let site = Site::new();
-    let config = Config::load(&site.folder.join("c.yaml"), LoadOptions::default()).unwrap();
+    let config = Config::load(site.folder.join("c.yaml"), LoadOptions::default()).unwrap();
     let engine = plimsoll::Plimsoll::open(config).await.unwrap();
     let jobs = engine.store("app:jobs").await.unwrap();
     jobs.set("first", 1, None).await.unwrap();
