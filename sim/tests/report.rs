@@ -43,8 +43,11 @@ mod with_mutants {
         // A run of `upgrade` is long, so the search starts at a seed that is known to find the bug.
         let scenarios = BTreeMap::from([
             ("cluster id is saved before the first snapshot", ("founding", 1)),
+            ("counter wraps around", ("restarts", 1)),
             ("deadline reaches an older node", ("upgrade", 1)),
             ("format switches without the learners", ("upgrade", 16)),
+            ("increment reaches an older node", ("upgrade", 1)),
+            ("increment renews the deadline", ("restarts", 1)),
             ("new leader forgets the format", ("upgrade", 3)),
             ("new member gets a snapshot that lacks it", ("partitions", 2)),
             ("queued replica records count as durable", ("crdt", 1)),

@@ -11,6 +11,7 @@
 //! | `explain` | the page of a failure |
 //! | `private_files`, `fork` | modes of new files; files that a forked child closes |
 //! | `boot_clock` | a monotonic clock that counts sleep |
+//! | `heap` | the return of free memory to the system |
 //! | `process_end` | proof that another process has ended |
 
 #[cfg(all(feature = "node", feature = "store"))]
@@ -22,6 +23,8 @@ pub(crate) mod boot_clock;
 pub mod explain;
 #[cfg(any(feature = "blocking", feature = "fs", feature = "sql"))]
 pub(crate) mod fork;
+#[cfg(any(feature = "node", feature = "store"))]
+pub(crate) mod heap;
 #[cfg(any(feature = "raft", feature = "store"))]
 pub mod history;
 #[cfg(feature = "store")]

@@ -1,11 +1,15 @@
 //! The decisions of an update: read an entry, compute its new value, and write that if nobody was faster.
 //!
+//! An increment first asks the store to add. If the store declines, the increment becomes an update. That
+//! serves older clusters, and finds the error for a value that is no counter.
+//!
 //! **Invariant:** an update starts over only if its last write has certainly had no effect. So it takes
 //! effect at most once, and exactly once if it succeeds.
 
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Condition, Entry, PutOptions, Ttl, Version};
 use crate::core::types::error::{Error, ErrorKind, Outcome};
+use crate::core::types::increment::Increment;
 use crate::core::types::value::Value;
 
 /// Pause after a failure of the store, and the longest of all others.
@@ -48,6 +52,19 @@ pub fn put_options(seen: Option<&Entry>, expiry: Expiry, now: UnixMillis) -> Put
         ttl,
         condition: seen.map_or(Condition::Absent, |entry| Condition::Version(entry.version)),
     }
+}
+
+/// Returns the options of the put that lets the store add its value to a counter.
+pub const fn increment_options(expiry: Expiry) -> PutOptions {
+    let (Expiry::Keep(ttl) | Expiry::Replace(ttl)) = expiry;
+    PutOptions { ttl, condition: Increment::condition(matches!(expiry, Expiry::Keep(_))) }
+}
+
+/// Returns true if an increment that reads and writes should ask the store to add once more.
+///
+/// The cluster may have switched its format meanwhile, and rivals that add directly win every race.
+pub const fn should_add_again(failures: u32) -> bool {
+    failures.is_multiple_of(4)
 }
 
 /// Decides about the error of a read or a write, or of resolving a write that `is_in_doubt`.

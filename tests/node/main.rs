@@ -22,6 +22,7 @@ mod bad_input;
 mod client;
 mod client_attacks;
 mod crdt_client;
+mod everyday;
 #[cfg(target_os = "linux")]
 mod forks;
 mod http;

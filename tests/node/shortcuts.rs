@@ -82,13 +82,20 @@ async fn keys_are_listed_in_order_however_they_came() {
 #[cfg(deliberate_bugs)]
 #[test]
 fn mutants_of_shortcuts_are_caught() {
+    use crate::everyday;
     use crate::support::mutants::{all_are_caught, caught};
     let tests = [
+        everyday::write_wakes_exactly_the_watches_of_its_prefixes,
+        everyday::keys_come_without_values_from_each_kind_of_store,
+        everyday::counter_of_two_processes_costs_one_entry_for_each_step,
+        everyday::expired_entries_do_not_make_a_store_full,
+        everyday::blocking_read_needs_no_second_thread_and_outlasts_a_late_node,
         keys_are_listed_in_order_however_they_came,
         closed_folder_is_free_and_replays_a_log_of_several_steps,
         short_call_times_out_before_a_long_one,
         node_keeps_a_client_that_is_never_silent_for_long,
         crate::forks::child_gets_errors_and_leaves_the_lock_to_its_parent,
+        everyday::call_waits_for_a_node_that_has_much_to_load,
     ];
     let first_failure = || tests.iter().find_map(|test| caught(test).err()).map(|it| it.message);
     all_are_caught(plimsoll::mutant::SHORTCUTS, first_failure);

@@ -311,8 +311,10 @@ fn workers_of_a_folder_move_from_the_last_release_and_back() {
         (std::env::var("PLIMSOLL_UPGRADE_FROM").unwrap(), tempfile::tempdir().unwrap());
     let start = |program| Worker::start(program, folder.path(), "app:deployments", &[]);
     let (mut workers, mut count) = (vec![start(&old), start(&old)], 0);
-    for program in [NEW, NEW, &old, &old] {
+    for program in [NEW, &old, NEW, &old, &old] {
         workers.push(start(program));
+        // Without an older worker, an increment would switch the format after 2 s.
+        std::thread::sleep(std::time::Duration::from_secs(3));
         count += workers.remove(0).stop();
     }
     count += workers.into_iter().map(Worker::stop).sum::<u64>();
@@ -335,7 +337,7 @@ fn counter_stays_exact_while_nodes_move_from_the_last_release_and_back() {
     std::fs::write(cluster.folder.path().join("client.yaml"), config).unwrap();
     let options = ["--config", "client.yaml"];
     let workers = [&old, NEW].map(|it| Worker::start(it, cluster.folder.path(), "app:s", &options));
-    for (node, program) in [(0, NEW), (1, NEW), (2, NEW), (0, &old)] {
+    for (node, program) in [(0, NEW), (1, NEW), (0, &old), (0, NEW), (2, NEW)] {
         cluster.kill(node);
         cluster.with(program).run(node);
         cluster.catches_up(node);
@@ -344,7 +346,11 @@ fn counter_stays_exact_while_nodes_move_from_the_last_release_and_back() {
             workers.iter().for_each(Worker::counts_on);
         }
     }
+    cluster.wait_for_log(1, "format=4");
+    workers.iter().for_each(Worker::counts_on);
     let count: u64 = workers.into_iter().map(Worker::stop).sum();
     assert_eq!(cluster.succeed(0, &["get", "deployments", "n"]), count.to_string());
     cluster.become_equal();
+    // The older release verifies a backup as it would before a restore.
+    cluster.with(&old).succeed(0, &["backup", "saved"]);
 }

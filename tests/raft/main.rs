@@ -4,6 +4,7 @@
 
 mod helpers;
 
+mod costs;
 #[cfg(deliberate_bugs)]
 mod mutants;
 mod node;

@@ -24,7 +24,7 @@ fn within(seconds: u32) -> UpdateOptions {
 }
 
 #[tokio::test]
-async fn concurrent_increments_take_one_log_entry_each() {
+async fn concurrent_updates_take_one_log_entry_each() {
     let folder = tempfile::tempdir().unwrap();
     let engine =
         Plimsoll::open(Config::for_folder(folder.path().join("a/b")).unwrap()).await.unwrap();
@@ -36,7 +36,8 @@ async fn concurrent_increments_take_one_log_entry_each() {
     let mut calls = JoinSet::new();
     for _ in 0..100 {
         let jobs = engine.store("jobs").await.unwrap();
-        calls.spawn(async move { jobs.increment("n", 1, within(100)).await.unwrap() });
+        let add = |old: Option<i64>| Ok(old.unwrap_or(0) + 1);
+        calls.spawn(async move { jobs.update_as("n", within(100), add).await.unwrap() });
     }
     assert_eq!(calls.join_all().await, Vec::from_iter(1..=100));
     let Phase::Member(status) = engine.status().await.unwrap().phase else { panic!() };

@@ -145,6 +145,7 @@ pub const MUTANTS: &[MutantTest<EngineBug, Bounds>] = &[
     refutes(&EVICTION, "unknown-session-is-opened-silently", APPLIED_ONCE, 4),
     refutes(&RESTORE, "restore-keeps-the-sessions", SESSIONS, 4),
     refutes(&EVICTION, "sessions-are-evicted-by-age", SESSIONS, 5),
+    refutes(&EVICTION, "eviction-trusts-an-old-use", SESSIONS, 5),
     refutes(&MAIN, "delete-takes-no-revision", REVISIONS, 2),
     refutes(&EXPIRY, "expired-entry-is-overwritten-without-its-expire-event", REVISIONS, 3),
     refutes(&MAIN, "failed-write-takes-a-revision", REVISIONS, 2),

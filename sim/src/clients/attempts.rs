@@ -395,7 +395,10 @@ impl Clients {
         result: CallResult,
         context: &mut Context<'_>,
     ) {
-        count_for_test_coverage(operation, &result, context.coverage);
+        // The table has no cells for increments.
+        if operation.write_action.as_ref().is_none_or(|it| it.increment().is_none()) {
+            count_for_test_coverage(operation, &result, context.coverage);
+        }
         self.succeeded_or_failed_count += 1;
 
         // Later requests can use parts of the result, such as a key's version.

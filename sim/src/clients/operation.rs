@@ -1,6 +1,6 @@
 //! Generates the random operations of simulated clients.
 //!
-//! Many clients use few keys, so that their operations conflict. Every value is unique, so that a
+//! Many clients use few keys, so that their operations conflict. Every put has a unique value, so that a
 //! read shows which write it returns.
 //!
 //! Each write is generated in two equivalent forms: a [`Request`], which the history records, and
@@ -9,7 +9,7 @@
 use plimsoll::check::history::Request;
 use plimsoll::entry::{Condition, Key, ListQuery, Operation, PutOptions, Ttl, Version};
 use plimsoll::keyspace::Keyspace;
-use plimsoll::kv::{Action, QualifiedKey, Write};
+use plimsoll::kv::{Action, Increment, QualifiedKey, Write};
 use plimsoll::value::{Encoded, Value};
 
 use crate::coverage::table::{CoverageCategory, Method, Variant};
@@ -223,8 +223,12 @@ impl OperationGenerator<'_> {
         rng: &mut Rng,
     ) -> GeneratedOperation {
         let ttl = self.random_ttl(rng);
-        let value = random_value_containing(self.unique_write_id(), rng);
-        let condition = self.build_condition(key_id, condition_kind);
+        let mut value = random_value_containing(self.unique_write_id(), rng);
+        let mut condition = self.build_condition(key_id, condition_kind);
+        if self.plan.has_increments() && condition == Condition::None && percent_chance(rng, 30) {
+            value = rng.pick(&[1, -1, self.unique_write_id(), i64::MAX, i64::MIN]).into();
+            condition = Increment::condition(percent_chance(rng, 70));
+        }
 
         // We need the put in two forms. The first is the write that the cluster executes.
         let cluster_write = Write::Put {

@@ -20,6 +20,9 @@ pub(crate) fn action_text(action: &Action) -> String {
     match action {
         Action::Advance => "remove expired entries".to_owned(),
         Action::OpenSession => "open a client session".to_owned(),
+        _ if let Some((key, increment)) = action.increment() => {
+            format!("add {} to {key:?}", increment.by)
+        }
         Action::Write { .. } | Action::Transact { .. } => {
             action.writes().iter().map(describe_write).collect::<Vec<_>>().join("; ")
         }

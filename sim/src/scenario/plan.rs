@@ -200,6 +200,11 @@ impl Plan {
         self.scenario == "upgrade"
     }
 
+    /// Returns true if clients also send increments: where writes are repeated, or meet older nodes.
+    pub(crate) fn has_increments(&self) -> bool {
+        matches!(self.scenario.as_str(), "restarts" | "membership" | "outages" | "upgrade")
+    }
+
     /// Returns true if any number of wall clocks may be wrong, also from the start.
     pub(crate) fn has_unreliable_clocks(&self) -> bool {
         self.scenario == "sleep"

@@ -40,10 +40,12 @@
 //! 2. The JSON is nested at most one level deeper than the value, so it stays within the nesting limits
 //!    of JSON parsers.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Write};
 
+use bytes::Bytes;
 use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
@@ -80,9 +82,32 @@ pub fn encode_shaped(value: &Value, shape: &Shape) -> Result<Vec<u8>> {
     // The shape may have any size, because it can come from a row that another program has written.
     let mut payload = Vec::with_capacity(Encoded::new(value)?.len() * 2);
     let shape = &shape.checked(value)?;
-    serde_json::to_writer(&mut payload, &Json { value, shape, column: JsonColumn::Text })
-        .expect("member names are strings, and memory takes every write");
+    serde_json::to_writer(
+        &mut payload,
+        &Json { value, shape, column: JsonColumn::Text, attachments: None },
+    )
+    .expect("member names are strings, and memory takes every write");
     Ok(payload)
+}
+
+/// Returns the JSON of a stored value for a program in this process, and adds its bytes to `attachments`.
+///
+/// In place of `hex`, bytes have the member `at` with their index there.
+#[doc(hidden)]
+pub fn encode_attaching(
+    value: &Value,
+    shape: &Shape,
+    attachments: &RefCell<Vec<Bytes>>,
+) -> Result<String> {
+    let (shape, attachments) = (&shape.checked(value)?, Some(attachments));
+    let json = serde_json::to_string(&Json { value, shape, column: JsonColumn::Text, attachments });
+    Ok(json.expect("member names are strings"))
+}
+
+/// Parses what [`encode_attaching`] returns.
+#[doc(hidden)]
+pub fn decode_attached(payload: &str, attachments: &[Bytes]) -> Result<(Value, Shape)> {
+    parse(payload.as_bytes(), ValueParser { depth: 0, column: JsonColumn::Text, attachments })
 }
 
 /// Returns the JSON of a value for a `jsonb` column of PostgreSQL.
@@ -103,7 +128,7 @@ pub(crate) fn encode_shaped_jsonb(value: &Value, shape: &Shape) -> Result<Vec<u8
     let shape = &shape.checked(value)?;
     let mut payload = Vec::new();
     let mut serializer = serde_json::Serializer::with_formatter(&mut payload, JsonbFormatter);
-    Json { value, shape, column: JsonColumn::Jsonb }
+    Json { value, shape, column: JsonColumn::Jsonb, attachments: None }
         .serialize(&mut serializer)
         .expect("member names are strings, and memory takes every write");
     if payload.len() > PAYLOAD_BYTES_MAX {
@@ -135,6 +160,10 @@ pub fn decode_shaped(payload: &[u8]) -> Result<(Value, Shape)> {
 }
 
 pub(crate) fn decode_column(payload: &[u8], column: JsonColumn) -> Result<(Value, Shape)> {
+    parse(payload, ValueParser { depth: 0, column, attachments: &[] })
+}
+
+fn parse(payload: &[u8], root: ValueParser<'_>) -> Result<(Value, Shape)> {
     if payload.len() > PAYLOAD_BYTES_MAX {
         return Err(Error::internal(format!(
             "the payload has {} bytes, the limit is {PAYLOAD_BYTES_MAX}",
@@ -144,7 +173,7 @@ pub(crate) fn decode_column(payload: &[u8], column: JsonColumn) -> Result<(Value
         .with_detail("actual", payload.len()));
     }
     let mut parser = serde_json::Deserializer::from_slice(payload);
-    let parsed = ValueParser { depth: 0, column }
+    let parsed = root
         .deserialize(&mut parser)
         .and_then(|value| parser.end().map(|()| value))
         .map_err(|error| Error::internal(format!("the payload is not valid JSON: {error}")))?;
@@ -223,6 +252,7 @@ struct Json<'a> {
     /// Canonical shape of the value.
     shape: &'a Shape,
     column: JsonColumn,
+    attachments: Option<&'a RefCell<Vec<Bytes>>>,
 }
 
 impl<'a> Json<'a> {
@@ -232,7 +262,7 @@ impl<'a> Json<'a> {
             Shape::List(parts) | Shape::Map(parts) => parts.get(key),
             _ => None,
         };
-        Self { value, shape: shape.unwrap_or(&Shape::Implied), column: self.column }
+        Self { value, shape: shape.unwrap_or(&Shape::Implied), ..self }
     }
 
     fn serialize_table<S: Serializer>(
@@ -281,7 +311,7 @@ impl<'a> Json<'a> {
     fn serialize_string<S: Serializer>(
         self,
         serializer: S,
-        bytes: &[u8],
+        bytes: &Bytes,
     ) -> Result<S::Ok, S::Error> {
         let text = self.column.storable_text(bytes);
         let is_marked = *self.shape == Shape::Bytes;
@@ -290,6 +320,11 @@ impl<'a> Json<'a> {
         }
         let mut object = serializer.serialize_map(None)?;
         object.serialize_entry(TYPE_TAG, "bytes")?;
+        if let Some(attachments) = self.attachments {
+            object.serialize_entry("at", &attachments.borrow().len())?;
+            attachments.borrow_mut().push(bytes.clone());
+            return object.end();
+        }
         object.serialize_entry("hex", &to_hex(bytes))?;
         if is_marked && text.is_none() {
             object.serialize_entry(BINARY_MARK, &())?;
@@ -388,13 +423,14 @@ impl Container {
 
 /// Parses one JSON value.
 #[derive(Clone, Copy)]
-struct ValueParser {
+struct ValueParser<'a> {
     /// Number of arrays and objects that enclose the value.
     depth: usize,
     column: JsonColumn,
+    attachments: &'a [Bytes],
 }
 
-impl ValueParser {
+impl ValueParser<'_> {
     const fn child(self) -> Self {
         Self { depth: self.depth + 1, ..self }
     }
@@ -412,7 +448,7 @@ fn nesting_error<E: serde::de::Error>() -> E {
     E::custom(format_args!("nested deeper than {VALUE_DEPTH_MAX} levels"))
 }
 
-impl<'de> DeserializeSeed<'de> for ValueParser {
+impl<'de> DeserializeSeed<'de> for ValueParser<'_> {
     type Value = Parsed;
 
     fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<Self::Value, D::Error> {
@@ -420,7 +456,7 @@ impl<'de> DeserializeSeed<'de> for ValueParser {
     }
 }
 
-impl<'de> Visitor<'de> for ValueParser {
+impl<'de> Visitor<'de> for ValueParser<'_> {
     type Value = Parsed;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -478,7 +514,7 @@ impl<'de> Visitor<'de> for ValueParser {
             members.iter().rfind(|(name, _)| name == TYPE_TAG).and_then(|(_, tag)| tag.clone());
         let (value, shape) = match tag {
             None => Container::map(members.into_iter().map(|(name, member)| (name.into(), member))),
-            Some((tag, _)) => parse_tagged_object(&tag, members, self.column).ok_or_else(|| {
+            Some((tag, _)) => parse_tagged_object(&tag, members, self).ok_or_else(|| {
                 A::Error::custom(format_args!(
                     "an object with the reserved member {TYPE_TAG:?} that has no form of this store"
                 ))
@@ -495,7 +531,7 @@ impl<'de> Visitor<'de> for ValueParser {
 fn parse_tagged_object(
     tag: &Value,
     mut members: Vec<(String, Parsed)>,
-    column: JsonColumn,
+    ValueParser { column, attachments, .. }: ValueParser<'_>,
 ) -> Parsed {
     members.retain(|(name, _)| name != TYPE_TAG);
     if tag.as_str()? == "table" {
@@ -511,10 +547,13 @@ fn parse_tagged_object(
     let [(name, Some((content, _)))] = &members[..] else { return None };
     match (tag.as_str()?, name.as_str()) {
         ("float", "value") => Some((parse_special_float(content)?, Shape::Implied)),
-        ("bytes", "hex") => {
-            let bytes = from_hex(content.as_str()?)?;
+        ("bytes", member @ ("hex" | "at")) => {
+            let bytes: Bytes = match member {
+                "hex" => from_hex(content.as_str()?)?.into(),
+                _ => attachments.get(usize::try_from(content.as_integer()?).ok()?)?.clone(),
+            };
             let is_bytes = is_marked || column.storable_text(&bytes).is_some();
-            let value = Value::from(bytes);
+            let value = Value::String(bytes);
             let shape = if is_bytes { Shape::Bytes.canonical(&value)? } else { Shape::Implied };
             Some((value, shape))
         }

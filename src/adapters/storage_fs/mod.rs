@@ -218,6 +218,18 @@ pub(crate) fn has_snapshot(folder: &Path) -> bool {
     names.iter().any(|name| matches!(FileRole::from_name(name), FileRole::Snapshot(_)))
 }
 
+/// Returns how long a busy computer may need to load these folders, in whole seconds.
+#[cfg(feature = "node")]
+pub(crate) fn load_time(folders: &[std::path::PathBuf]) -> std::time::Duration {
+    const BYTES_PER_SECOND: u64 = 10 << 20;
+    const LONGEST_SECONDS: u64 = 55;
+    // Loading takes no simulated time.
+    let real = folders.iter().filter(|_| !cfg!(madsim));
+    let files = real.flat_map(std::fs::read_dir).flatten().flatten();
+    let bytes: u64 = files.flat_map(|file| file.metadata()).map(|it| it.len()).sum();
+    std::time::Duration::from_secs((bytes / BYTES_PER_SECOND).min(LONGEST_SECONDS))
+}
+
 /// Returns the error that prevents this process from writing to a folder, or None if it may write
 /// or the folder does not exist.
 #[must_use]

@@ -43,6 +43,8 @@ use crate::stores::engine;
 
 pub use lock::Lock;
 use runtime::Runtime;
+#[doc(hidden)]
+pub use runtime::as_waiting_thread;
 pub use store::Store;
 pub use watch::Watch;
 

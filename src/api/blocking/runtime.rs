@@ -1,5 +1,7 @@
 //! Tokio runtime of the blocking API.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 
 use tokio::runtime;
@@ -46,8 +48,17 @@ impl Runtime {
             let error = Error::invalid(FORKED).with_detail("reason", "forked");
             return Err(error.with_outcome(Outcome::None));
         }
-        self.0.0.as_ref().expect("only drop takes the runtime").block_on(future)
+        let runtime = self.0.0.as_ref().expect("only drop takes the runtime");
+        let mut future = pin!(future);
+        runtime.block_on(poll_fn(|context| as_waiting_thread(|| future.as_mut().poll(context))))
     }
+}
+
+/// Runs the poll of a call on a thread that has nothing else to do, so a read may use a socket itself.
+pub fn as_waiting_thread<T>(poll: impl FnOnce() -> T) -> T {
+    #[cfg(feature = "node")]
+    let poll = || crate::network::client::with_one_blocking_read(poll);
+    poll()
 }
 
 /// Ends the runtime without waiting for its threads. The last clone may be dropped in async code,

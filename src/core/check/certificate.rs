@@ -193,6 +193,10 @@ fn execute(model: &mut Spec, call: &Call, now: UnixMillis) -> CallResult {
         Request::List(query) => {
             CallResult::Ok(ReturnValue::page(model.list(now, &call.keyspace, query)))
         }
+        Request::Put(_) if let Some((key, increment)) = call.request.increment() => {
+            let written = model.increment(now, &full_key(key), increment);
+            written.map(entry_return_value).map_or_else(CallResult::failed, CallResult::Ok)
+        }
         Request::Put(put) => {
             let (key, value) = (put.key.clone(), put.value.as_ref().clone());
             let options = PutOptions { ttl: put.ttl, condition: put.condition };

@@ -51,7 +51,9 @@ pub(super) fn operations_of(request: &Request) -> impl Iterator<Item = Operation
     match request {
         Request::Put(put) => {
             let effect = Effect::Put { value: &put.value, ttl: put.ttl };
-            single = Some(OperationRef { key: &put.key, condition: put.condition, effect });
+            // The value of an increment is its step.
+            let condition = request.increment().map_or(put.condition, |_| Condition::None);
+            single = Some(OperationRef { key: &put.key, condition, effect });
         }
         Request::Delete(delete) => {
             let condition = delete.if_version.map_or(Condition::None, Condition::Version);

@@ -47,7 +47,8 @@ impl Replica {
     ) -> Result<KeyPage<VisibleValue>, ReplicaRejection> {
         // Walk the live entries in key order, and add the readable ones until the page is full.
         let live_entries = self.range(query.start(), now)?;
-        Ok(query.fill(live_entries.map(to_page_candidate), may_read_key, to_page_item))
+        let to_item = |entry| to_page_item(entry, query.query.omits_values);
+        Ok(query.fill(live_entries.map(to_page_candidate), may_read_key, to_item))
     }
 }
 
@@ -56,9 +57,12 @@ fn to_page_candidate(live_entry: &Entry) -> (&str, Option<&Entry>) {
     (live_entry.key_str(), Some(live_entry))
 }
 
-fn to_page_item(live_entry: &Entry) -> (QualifiedKey, VisibleValue, usize) {
+fn to_page_item(live_entry: &Entry, omits_value: bool) -> (QualifiedKey, VisibleValue, usize) {
     // We also return the value's size, which counts towards the size limit of the page.
-    let item = VisibleValue::from_entry(live_entry).expect("a live entry has a value");
+    let mut item = VisibleValue::from_entry(live_entry).expect("a live entry has a value");
+    if omits_value {
+        item.value = Encoded::omitted();
+    }
     let value_size = item.value.len();
     (live_entry.key(), item, value_size)
 }

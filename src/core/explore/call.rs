@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::core::kv::{Command, CommandResult, QualifiedKey, StateMachine, Write};
+use crate::core::kv::{Command, CommandResult, Increment, QualifiedKey, StateMachine, Write};
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Condition, ListQuery, Version};
 use crate::core::types::error::Result;
@@ -118,6 +118,7 @@ impl Call {
         for write in writes {
             let condition = match write.condition() {
                 Condition::Version(Version::Numbered { revision, .. }) => revision.wrapping_add(2),
+                other if let Some(keeps) = Increment::keeps_deadline_in(other) => !u64::from(keeps),
                 other => u64::from(other == Condition::Absent),
             };
             hash = xxh3_64_with_seed(write.key().as_bytes(), hash ^ condition);

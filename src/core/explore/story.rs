@@ -113,6 +113,9 @@ impl Teller<'_> {
             (_, Ok(Reply::Written(_, CommandResult::Written(WriteResult::Deleted(false)))), _) => {
                 "absent".to_owned()
             }
+            (_, Ok(Reply::Written(_, result)), _) if let Some((_, sum)) = result.sum() => {
+                sum.to_string()
+            }
             (_, Ok(Reply::Locked { token, .. }), _) => format!("token {token}"),
             (Operation::Read(key), _, Some(machine)) => {
                 let record = machine.stored(key).filter(|record| record.is_live(now));
@@ -168,6 +171,9 @@ impl Teller<'_> {
             }
         };
         match &command.action {
+            action if let Some((key, increment)) = action.increment() => {
+                format!("add {} to {}", increment.by, self.key(key))
+            }
             Action::Write { write: single, .. } => write(single),
             action => {
                 let rest = (action.writes().len() > 4).then(|| "…".to_owned());

@@ -7,8 +7,9 @@ use std::fmt;
 
 use super::key::QualifiedKey;
 use crate::core::types::clock::UnixMillis;
-use crate::core::types::entry::{Condition, Ttl, Version};
+use crate::core::types::entry::{Condition, PutOptions, Ttl, Version};
 use crate::core::types::error::{Error, ErrorKind};
+use crate::core::types::increment::Increment;
 use crate::core::types::limits::SESSION_REPLIES_MAX;
 use crate::core::types::value::Encoded;
 
@@ -72,6 +73,17 @@ impl Action {
             Self::Transact { writes, .. } => writes,
             Self::Advance | Self::OpenSession => &mut [],
         }
+    }
+
+    /// Returns the key and the increment, if this action is one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn increment(&self) -> Option<(&QualifiedKey, Increment)> {
+        let Self::Write { write: Write::Put { key, value, ttl, condition }, .. } = self else {
+            return None;
+        };
+        let options = PutOptions { ttl: *ttl, condition: *condition };
+        Some((key, Increment::of_put(options, || value.decode())?))
     }
 
     /// Returns the memory that the entries of all puts will take, in bytes.
@@ -145,6 +157,18 @@ impl Write {
     pub const fn key(&self) -> &QualifiedKey {
         match self {
             Self::Put { key, .. } | Self::Delete { key, .. } | Self::Check { key, .. } => key,
+        }
+    }
+
+    /// Turns an increment into a write that every release rejects.
+    pub(super) fn decline_increment(&mut self) {
+        if Increment::keeps_deadline_in(self.condition()).is_some() {
+            match self {
+                Self::Put { condition, .. } | Self::Check { condition, .. } => {
+                    *condition = Increment::DECLINED;
+                }
+                Self::Delete { if_version, .. } => *if_version = Some(Version::Unversioned),
+            }
         }
     }
 
@@ -229,6 +253,24 @@ pub enum CommandResult {
 }
 
 impl CommandResult {
+    /// Returns the result of an increment.
+    ///
+    /// Programs match this enum, so the sum follows the put as a version of the revision 0, which no write has.
+    pub(super) fn incremented(put: WriteResult, sum: i64) -> Self {
+        let version = Version::Numbered { epoch: sum.cast_unsigned(), revision: 0 };
+        Self::Transacted(vec![put, WriteResult::Put { version, deadline: None }])
+    }
+
+    /// Returns the result of the put and the sum, if this is the result of an increment.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sum(&self) -> Option<(WriteResult, i64)> {
+        let Self::Transacted(results) = self else { return None };
+        let [put, WriteResult::Put { version, deadline: None }] = results[..] else { return None };
+        let Version::Numbered { epoch, revision: 0 } = version else { return None };
+        Some((put, epoch.cast_signed()))
+    }
+
     /// Returns true if the command was not executed because its client session or sequence number
     /// was invalid.
     #[must_use]

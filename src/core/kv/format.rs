@@ -5,16 +5,16 @@
 //! | 1 | |
 //! | 2 | the [shapes](crate::value::Shape) of values; a hash of its writes with each cached result |
 //! | 3 | puts with a [deadline](crate::entry::Ttl::until) |
-//! | 4 | requests for puts that keep a deadline, which the leader logs in version 3 |
+//! | 4 | increments, and their cached results; requests for puts that keep a deadline, which the leader logs in version 3 |
 //!
 //! A state machine starts in version 1, where its bytes and its behavior are those of the first
 //! release. One log entry switches it to a later version for good (`src/core/raft/node/format.rs`).
 
 use super::machine::StateMachine;
 #[cfg(feature = "raft")]
-use super::wire::{DEADLINES_FORMAT, FIRST_FORMAT, KEPT_DEADLINES_FORMAT, SHAPES_FORMAT};
+use super::wire::{DEADLINES_FORMAT, FIRST_FORMAT, INCREMENTS_FORMAT, SHAPES_FORMAT};
 #[cfg(feature = "raft")]
-use crate::core::types::{entry::Ttl, value::Encoded};
+use crate::core::types::{entry::Ttl, increment::Increment, value::Encoded};
 
 impl StateMachine {
     /// Returns the format version of the state.
@@ -36,7 +36,8 @@ impl super::Action {
     /// Returns the oldest format version that can express this action.
     pub(crate) fn format(&self) -> u8 {
         let format = |write: &super::Write| match write {
-            super::Write::Put { ttl: Some(ttl), .. } if ttl.is_kept() => KEPT_DEADLINES_FORMAT,
+            _ if Increment::keeps_deadline_in(write.condition()).is_some() => INCREMENTS_FORMAT,
+            super::Write::Put { ttl: Some(ttl), .. } if ttl.is_kept() => INCREMENTS_FORMAT,
             super::Write::Put { ttl: Some(ttl), .. } if ttl.deadline().is_some() => {
                 DEADLINES_FORMAT
             }
@@ -53,8 +54,14 @@ impl super::Action {
     }
 
     /// Removes what a format version can't express.
+    ///
+    /// An increment becomes a put whose condition fails. The session records that failure under the
+    /// increment's number, so no other copy can take effect, and the caller may read and write instead.
     pub(crate) fn reduce_to_format(&mut self, format: u8) {
         for write in self.writes_mut() {
+            if format < INCREMENTS_FORMAT {
+                write.decline_increment();
+            }
             if let super::Write::Put { value, ttl, .. } = write {
                 reduce_put(value, ttl, format);
             }
@@ -65,7 +72,7 @@ impl super::Action {
 /// Removes from a put what a format version can't express.
 #[cfg(feature = "raft")]
 pub(crate) fn reduce_put(value: &mut Encoded, ttl: &mut Option<Ttl>, format: u8) {
-    if format < KEPT_DEADLINES_FORMAT {
+    if format < INCREMENTS_FORMAT {
         *ttl = ttl.map(|ttl| ttl.with_deadline(ttl.deadline()));
     }
     if format < DEADLINES_FORMAT {
@@ -106,8 +113,13 @@ mod for_older_clients {
     }
 
     impl StateMachine {
-        /// Returns the state for a backup. Version 3 adds only commands, so more releases can restore this.
-        pub(crate) fn for_backup(self) -> Self {
+        /// Returns the state for a backup, in a version that more releases can restore.
+        ///
+        /// Later versions add only commands and their cached results, which a restore discards.
+        pub(crate) fn for_backup(mut self) -> Self {
+            if self.format >= super::INCREMENTS_FORMAT {
+                self.sessions = Sessions::default();
+            }
             Self { format: self.format.min(super::SHAPES_FORMAT), ..self }
         }
 

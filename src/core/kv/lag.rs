@@ -7,7 +7,6 @@
 use super::machine::StateMachine;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::Ttl;
-use crate::core::types::value::{Encoded, Value};
 
 /// Keyspace and key of the entry. Its value is the lag in milliseconds, as an integer.
 const LAG_KEY: &str = "plimsoll.internal\0log-time-lag-ms";
@@ -44,7 +43,7 @@ impl StateMachine {
     }
 
     pub(super) fn recorded_lag_ms(&self) -> Option<i64> {
-        decode_lag(&self.live_entry(LAG_KEY.as_bytes(), self.log_time)?.record().value)
+        self.live_entry(LAG_KEY.as_bytes(), self.log_time)?.unpack().value.as_integer()
     }
 
     #[cfg(feature = "cli")]
@@ -69,7 +68,7 @@ impl super::Action {
     pub(crate) fn record_lag(lag_ms: i64) -> Self {
         let write = super::Write::Put {
             key: super::QualifiedKey::from_checked(LAG_KEY),
-            value: Encoded::new(&lag_ms.into()).expect("an integer is a valid value"),
+            value: crate::core::types::value::Encoded::of_integer(lag_ms),
             ttl: None,
             condition: crate::core::types::entry::Condition::None,
         };
@@ -79,15 +78,8 @@ impl super::Action {
     /// Returns the lag that this action records, if any.
     pub(crate) fn recorded_lag_ms(&self) -> Option<i64> {
         match self.writes() {
-            [super::Write::Put { key, value, .. }] if key.as_str() == LAG_KEY => decode_lag(value),
+            [super::Write::Put { key, value, .. }] if key.as_str() == LAG_KEY => value.as_integer(),
             _ => None,
         }
-    }
-}
-
-fn decode_lag(value: &Encoded) -> Option<i64> {
-    match value.decode() {
-        Value::Integer(lag_ms) => Some(lag_ms),
-        _ => None,
     }
 }

@@ -13,7 +13,8 @@
 //!     put           value, ttl, condition
 //!     delete        version: as a condition
 //!     check         condition
-//! condition: byte (none, absent, version, unversioned), then the version of a version condition
+//! condition: byte (none, absent, version, unversioned; in format version 4 also increment, and
+//!     increment that keeps the deadline), then the version of a version condition
 //! ```
 //!
 //! The timestamp has a fixed position, so [`LogEntry::peek_stamp`] can read it without decoding the command.
@@ -32,6 +33,7 @@ use super::wire::{
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::{DecodeError, Reader, Writer};
 use crate::core::types::entry::{Condition, Version};
+use crate::core::types::increment::Increment;
 use crate::core::types::limits::TRANSACTION_OPERATIONS_MAX;
 
 /// Size of a log entry's header (format version and timestamp), in bytes.
@@ -50,6 +52,8 @@ const CONDITION_NONE: u8 = 0;
 const CONDITION_ABSENT: u8 = 1;
 const CONDITION_VERSION: u8 = 2;
 const CONDITION_UNVERSIONED: u8 = 3;
+const CONDITION_INCREMENT: u8 = 4;
+const CONDITION_INCREMENT_KEEPING: u8 = 5;
 
 /// Lower bound for the size of an encoded write, in bytes.
 const MIN_BYTES_PER_WRITE: usize = 3;
@@ -268,6 +272,8 @@ fn encode_condition(writer: &mut Writer, condition: Condition) {
         Condition::None => writer.byte(CONDITION_NONE),
         Condition::Absent => writer.byte(CONDITION_ABSENT),
         Condition::Version(Version::Unversioned) => writer.byte(CONDITION_UNVERSIONED),
+        _ if condition == Increment::condition(false) => writer.byte(CONDITION_INCREMENT),
+        _ if condition == Increment::condition(true) => writer.byte(CONDITION_INCREMENT_KEEPING),
         Condition::Version(version) => {
             writer.byte(CONDITION_VERSION);
             encode_version(writer, version);
@@ -280,6 +286,8 @@ fn decode_condition(reader: &mut Reader) -> Decoded<Condition> {
         CONDITION_NONE => Condition::None,
         CONDITION_ABSENT => Condition::Absent,
         CONDITION_UNVERSIONED => Condition::Version(Version::Unversioned),
+        CONDITION_INCREMENT => Increment::condition(false),
+        CONDITION_INCREMENT_KEEPING => Increment::condition(true),
         CONDITION_VERSION => Condition::Version(decode_version(reader)?),
         _ => return Err(reader.expected("a condition")),
     })
@@ -315,6 +323,8 @@ mod tests {
         let version = Version::Numbered { epoch: 7, revision: 300 };
         vec![
             put(Condition::Version(version)),
+            put(Increment::condition(false)),
+            put(Increment::condition(true)),
             Write::Delete { key: key("d"), if_version: None },
             Write::Delete { key: key("e"), if_version: Some(version) },
             Write::Check { key: key("c"), condition: Condition::Absent },

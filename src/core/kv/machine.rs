@@ -26,7 +26,9 @@ use super::writes_hash::WritesHash;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::Writer;
 use crate::core::types::entry::{Condition, EventKind, Version};
+use crate::core::types::increment::Increment;
 use crate::core::types::limits::{REMOVALS_MAX, limit, reaches};
+use crate::core::types::value::Encoded;
 
 /// Replicated key-value state machine. Cloning takes constant time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,6 +144,9 @@ impl StateMachine {
         let expired_count = events.len();
 
         let result = match action {
+            Action::Write { .. } if let Some((key, increment)) = action.increment() => {
+                self.execute_increment(key, increment, &mut events)
+            }
             Action::Write { write, .. } => {
                 CommandResult::Written(self.execute_write(write, &mut events))
             }
@@ -167,6 +172,13 @@ impl StateMachine {
     /// hold.
     #[must_use]
     pub fn rejection(&self, action: &Action, now: UnixMillis) -> Option<Rejection> {
+        if let Some((key, increment)) = action.increment() {
+            let entry = self.live_entry(key.as_bytes(), now)?;
+            let reason = RejectionReason::Exists(entry.version());
+            return sum(Some(entry), increment)
+                .is_none()
+                .then_some(Rejection { reason, index: None });
+        }
         let is_transaction = matches!(action, Action::Transact { .. });
         for (position, write) in (1..).zip(action.writes()) {
             if let Err(reason) = self.check_condition(write, now) {
@@ -218,6 +230,26 @@ impl StateMachine {
                 WriteResult::Put { version, deadline }
             }
         }
+    }
+
+    /// Executes an increment that [`Self::rejection`] has passed.
+    fn execute_increment(
+        &mut self,
+        key: &QualifiedKey,
+        increment: Increment,
+        events: &mut Vec<KeyEvent>,
+    ) -> CommandResult {
+        let counter = self.live_entry(key.as_bytes(), self.log_time);
+        let sum = sum(counter, increment).expect("the increment has passed its check");
+        let deadline = match counter.filter(|_| increment.keeps_deadline) {
+            Some(counter) => counter.deadline(),
+            None => {
+                increment.ttl.map(|it| self.log_time.after(self.counted_from_log_time(it).as_ms()))
+            }
+        };
+        let (value, version) = (Encoded::of_integer(sum), self.next_version());
+        self.put(key, Arc::new(Record::new(key, value, version, deadline)), events);
+        CommandResult::incremented(WriteResult::Put { version, deadline }, sum)
     }
 
     /// Returns the version that all puts of the currently executing command share.
@@ -315,7 +347,7 @@ impl StateMachine {
     }
 
     /// Returns an estimate of the memory that the entries take in bytes, and their number.
-    #[cfg(feature = "raft")]
+    #[cfg(any(feature = "raft", feature = "store"))]
     pub(crate) fn data_size(&self) -> (u64, u64) {
         (self.entries.data_bytes, self.entries.len() as u64)
     }
@@ -329,6 +361,13 @@ impl StateMachine {
     /// Returns true if a command would let the entries take more memory.
     #[cfg(feature = "raft")]
     pub(crate) fn grows_by(&self, command: &Command) -> bool {
+        // A counter grows by a few bytes at most, unless it gets its first deadline.
+        if let Some((key, increment)) = command.action.increment()
+            && let Some(counter) = self.entries.get(key)
+            && (increment.keeps_deadline || increment.ttl.is_none() || counter.deadline().is_some())
+        {
+            return false;
+        }
         let writes = command.action.writes().iter().filter(|it| !matches!(it, Write::Check { .. }));
         let replaced = writes.filter_map(|it| self.entries.get(it.key())).map(Packed::data_bytes);
         command.action.put_bytes() > replaced.sum()
@@ -406,6 +445,11 @@ impl StateMachine {
         self.entries
             .insert(key, Arc::new(Record::new(key, it.value.clone(), it.version, it.deadline)));
     }
+}
+
+/// Returns the value of a counter after an increment, or None if it is no integer or would overflow.
+fn sum(counter: Option<&Packed>, increment: Increment) -> Option<i64> {
+    counter.map_or(Some(0), |it| it.unpack().value.as_integer())?.checked_add(increment.by)
 }
 
 impl Condition {

@@ -31,6 +31,7 @@
 //! | `reads.rs`, `page.rs` | reads and listings |
 //! | `entries.rs`, `session.rs`, `history.rs` | the three parts of the state |
 //! | `writes_hash.rs` | tells a retry from another write with its number |
+//! | `watch_index.rs` | which watches a change wakes |
 //! | `lag.rs` | the difference between log time and the wall clock |
 //! | `key.rs`, `record.rs` | the two halves of an entry |
 //! | `packed.rs`, `blocks.rs` | how the entries lie in memory |
@@ -54,6 +55,8 @@ mod reads;
 mod record;
 mod session;
 mod snapshot;
+#[cfg(any(feature = "node", feature = "store"))]
+mod watch_index;
 pub mod wire;
 mod writes_hash;
 
@@ -62,7 +65,7 @@ pub use command::{
     Write, WriteResult,
 };
 pub use digest::Digest;
-#[cfg(any(feature = "node", feature = "store"))]
+#[cfg(feature = "node")]
 pub(crate) use history::Distance;
 pub use history::{KeyEvent, RevisionChange};
 pub use key::{KeyRef, QualifiedKey};
@@ -76,10 +79,16 @@ pub use record::Record;
 pub use snapshot::SnapshotParts;
 #[cfg(feature = "cli")]
 pub(crate) use snapshot::damaged::DamagedSnapshot;
+#[cfg(feature = "node")]
+pub(crate) use watch_index::WatchIndex;
+#[cfg(any(feature = "node", feature = "store"))]
+pub(crate) use watch_index::{Subscription, WatchScanner};
 pub use wire::NEWEST_FORMAT;
 #[cfg(feature = "raft")]
-pub(crate) use wire::{DEADLINES_FORMAT, FIRST_FORMAT, SHAPES_FORMAT};
+pub(crate) use wire::{DEADLINES_FORMAT, FIRST_FORMAT, INCREMENTS_FORMAT, SHAPES_FORMAT};
 
+#[doc(hidden)]
+pub use crate::core::types::increment::Increment;
 pub use crate::old_names::kv::*;
 #[cfg(feature = "node")]
 pub(crate) use format::reduce_put;

@@ -93,6 +93,17 @@ impl Packed {
         Unpacked { value, version, deadline }
     }
 
+    pub fn unpack_without_value(&self) -> Unpacked {
+        let Fields { version, deadline, .. } = self.fields();
+        Unpacked { value: Encoded::omitted(), version, deadline }
+    }
+
+    pub fn record_without_value(&self) -> Arc<Record> {
+        let Unpacked { value, version, deadline } = self.unpack_without_value();
+        let hash = entry_hash(self.key_bytes(), value.as_bytes(), version, deadline);
+        Arc::new(Record { value, version, deadline, hash })
+    }
+
     pub fn record(&self) -> Arc<Record> {
         self.0.header.header.get().cloned().unwrap_or_else(|| {
             let Unpacked { value, version, deadline } = self.unpack();

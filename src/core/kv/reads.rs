@@ -82,7 +82,8 @@ impl StateMachine {
     ) -> MachinePage {
         let page_query = PageQuery { keyspace, query };
         page_query.fill(self.candidates(page_query, now), may_read_key, |entry| {
-            let record = entry.record();
+            let record =
+                if query.omits_values { entry.record_without_value() } else { entry.record() };
             let value_bytes = record.value.len();
             (entry.key(), record, value_bytes)
         })
@@ -103,7 +104,11 @@ impl StateMachine {
         may_read_key: impl Fn(&str) -> bool,
     ) -> Selection<(Key, Unpacked)> {
         page_query.select(self.candidates(page_query, now), may_read_key, |key, entry| {
-            let unpacked = entry.unpack();
+            let unpacked = if page_query.query.omits_values {
+                entry.unpack_without_value()
+            } else {
+                entry.unpack()
+            };
             let value_bytes = unpacked.value.len();
             ((Key::new(key).expect("a stored key is valid"), unpacked), value_bytes)
         })
@@ -139,6 +144,21 @@ impl StateMachine {
         revision: u64,
     ) -> Option<impl ExactSizeIterator<Item = &RevisionChange>> {
         self.history.changes_after(revision)
+    }
+
+    /// Counts the entries that have expired at `now`, up to `most`.
+    #[cfg(feature = "raft")]
+    pub(crate) fn count_expired(&self, now: UnixMillis, most: usize) -> usize {
+        self.entries.expired(now).take(most).count()
+    }
+
+    /// Returns true if the expired entries take this many bytes, or are too many to add up.
+    #[cfg(feature = "raft")]
+    pub(crate) fn may_free(&self, bytes: u64, now: UnixMillis) -> bool {
+        let (now, most) = (now.max(self.log_time), limit!(REMOVALS_MAX));
+        let expired = self.entries.expired(now).filter_map(|key| self.entries.get(key));
+        self.count_expired(now, most) == most
+            || expired.map(Packed::data_bytes).sum::<u64>() >= bytes
     }
 
     /// Checks whether there is enough free space for `writes`, given a capacity of `entries_max`

@@ -12,6 +12,7 @@
 //! which one that is, so all replicas evict the same. The method is described in Ongaro, "Consensus:
 //! Bridging Theory and Practice", section 6.3.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
@@ -35,7 +36,7 @@ pub(super) struct ClientSession {
     /// Log index of the last command of this session.
     pub last_used_index: u64,
     /// Cached results of executed commands, by sequence number.
-    pub results: OrdMap<u64, CachedResult>,
+    pub results: BTreeMap<u64, CachedResult>,
 }
 
 /// Result of an executed command, cached in case the client retries the command.
@@ -58,13 +59,19 @@ pub(super) enum Admission {
 }
 
 /// All client sessions.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, Eq)]
 pub(super) struct Sessions {
     sessions: OrdMap<SessionId, Arc<ClientSession>>,
-    /// Sessions sorted by the log index of their last command, to evict the least recently used one.
+    /// Each session with the log index of some use. Only an eviction brings that index up to date.
     by_last_use: OrdSet<(u64, SessionId)>,
     /// Sum of the hashes of all sessions and their cached results.
     digest: Digest,
+}
+
+impl PartialEq for Sessions {
+    fn eq(&self, other: &Self) -> bool {
+        self.sessions == other.sessions && self.digest == other.digest
+    }
 }
 
 impl Sessions {
@@ -87,10 +94,9 @@ impl Sessions {
             return Admission::Reject(RejectionReason::SessionExpired);
         };
 
-        // The digest and the order of eviction depend on the session, so take it out of both first.
+        // The digest depends on the session, so take it out first.
         let session = Arc::make_mut(session);
         self.digest.remove_hash(session_hash(session_id, session));
-        self.by_last_use.remove(&(session.last_used_index, session_id));
 
         // A delayed command may carry an outdated `min_retry_seq`, so keep the highest one.
         session.last_used_index = log_index;
@@ -100,7 +106,6 @@ impl Sessions {
         }
 
         self.digest.add_hash(session_hash(session_id, session));
-        self.by_last_use.insert((session.last_used_index, session_id));
         session.admission_for(stamp.seq)
     }
 
@@ -151,13 +156,18 @@ impl Sessions {
 
         if let Some(replaced) = replaced {
             self.digest.remove_hash(session_hash(id, &replaced));
-            self.by_last_use.remove(&(replaced.last_used_index, id));
         }
         self.by_last_use.insert((last_used_index, id));
     }
 
     fn evict_least_recently_used(&mut self) {
-        let (_, id) = self.by_last_use.remove_min().expect("at least one session is open");
+        let id = loop {
+            let (index, id) = self.by_last_use.remove_min().expect("at least one session is open");
+            match self.sessions.get(&id).map(|session| session.last_used_index) {
+                Some(last_use) if last_use == index => break id,
+                last_use => self.by_last_use.extend(last_use.map(|index| (index, id))),
+            }
+        };
         let Some(session) = self.sessions.remove(&id) else { return };
         self.digest.remove_hash(session_hash(id, &session));
         for (seq, cached) in &session.results {
@@ -179,11 +189,8 @@ impl ClientSession {
 
     /// Removes the oldest cached result, if the client will no longer retry its command.
     fn pop_obsolete_result(&mut self) -> Option<(u64, CachedResult)> {
-        let &(oldest_seq, _) = self.results.get_min()?;
-        if oldest_seq >= self.min_retry_seq {
-            return None;
-        }
-        self.results.remove_with_key(&oldest_seq)
+        let oldest = self.results.first_entry()?;
+        (*oldest.key() < self.min_retry_seq).then(|| oldest.remove_entry())
     }
 
     /// Decides whether to execute the command with the sequence number `seq`.

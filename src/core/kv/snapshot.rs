@@ -18,11 +18,11 @@
 //! Decoding rejects a snapshot that does not match its digest, that is not sorted, or whose parts contradict
 //! each other (`invariants.rs`). So only snapshots that a state machine has written are accepted.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use imbl::OrdMap;
 
 use super::command::SessionId;
 use super::entries::Entries;
@@ -350,15 +350,15 @@ fn decode_sessions(reader: &mut Reader) -> Decoded<Sessions> {
     Ok(sessions)
 }
 
-fn decode_cached_results(reader: &mut Reader) -> Decoded<OrdMap<u64, CachedResult>> {
+fn decode_cached_results(reader: &mut Reader) -> Decoded<BTreeMap<u64, CachedResult>> {
     // A session caches the results of its recent commands, by sequence number.
     let result_count = reader.count(MIN_BYTES_PER_RESULT, "the number of replies")?;
 
-    let mut results = OrdMap::new();
+    let mut results = BTreeMap::new();
     for _ in 0..result_count {
         // The encoder writes each sequence number once, in ascending order.
         let seq = reader.unsigned("a sequence number")?;
-        if results.get_max().is_some_and(|(previous_seq, _)| *previous_seq >= seq) {
+        if results.last_key_value().is_some_and(|(previous_seq, _)| *previous_seq >= seq) {
             return Err(reader.expected("sequence numbers in order"));
         }
         results.insert(seq, CachedResult::decode(reader)?);

@@ -18,6 +18,7 @@
 //!     session opened  epoch: fixed, index
 //!     rejected         which write: optional, reason: byte (exists, absent, other version, session
 //!                     expired, sequence too low, too high), of the first and the third a version
+//!     incremented     in format version 4: write result, sum: signed
 //! ```
 //!
 //! These parts have no format version of their own. The snapshot or message that contains them has one.
@@ -39,10 +40,12 @@ pub(crate) const FIRST_FORMAT: u8 = 1;
 pub(crate) const SHAPES_FORMAT: u8 = 2;
 /// Format version that adds puts with a deadline. A cluster switches to it for the first such put.
 pub(crate) const DEADLINES_FORMAT: u8 = 3;
-/// Format version that adds puts which keep a deadline. Only requests have them, so no cluster switches.
-pub(crate) const KEPT_DEADLINES_FORMAT: u8 = DEADLINES_FORMAT + 1;
+/// Format version that adds increments. A cluster switches to it for the first one.
+///
+/// It also adds puts that keep a deadline. Only requests have those, so they cause no switch.
+pub(crate) const INCREMENTS_FORMAT: u8 = DEADLINES_FORMAT + 1;
 /// Newest format version that this release knows.
-pub const NEWEST_FORMAT: u8 = KEPT_DEADLINES_FORMAT;
+pub const NEWEST_FORMAT: u8 = INCREMENTS_FORMAT;
 
 pub use crate::old_names::kv::wire_functions::*;
 
@@ -51,6 +54,7 @@ const RESULT_TRANSACTED: u8 = 1;
 const RESULT_ADVANCED: u8 = 2;
 const RESULT_SESSION_OPENED: u8 = 3;
 const RESULT_REFUSED: u8 = 4;
+const RESULT_INCREMENTED: u8 = 5;
 
 const WRITE_RESULT_PUT: u8 = 0;
 const WRITE_RESULT_NOT_DELETED: u8 = 1;
@@ -240,6 +244,11 @@ pub fn encode_result(writer: &mut Writer, result: &CommandResult) {
             writer.byte(RESULT_WRITTEN);
             encode_write_result(writer, *write_result);
         }
+        CommandResult::Transacted(_) if let Some((put, sum)) = result.sum() => {
+            writer.byte(RESULT_INCREMENTED);
+            encode_write_result(writer, put);
+            writer.signed(sum);
+        }
         CommandResult::Transacted(write_results) => {
             writer.byte(RESULT_TRANSACTED);
             writer.count(write_results.len());
@@ -271,6 +280,9 @@ pub fn decode_result(reader: &mut Reader) -> Decoded<CommandResult> {
     Ok(match reader.byte("a reply")? {
         RESULT_WRITTEN => CommandResult::Written(decode_write_result(reader)?),
         RESULT_TRANSACTED => CommandResult::Transacted(decode_write_results(reader)?),
+        RESULT_INCREMENTED => {
+            CommandResult::incremented(decode_write_result(reader)?, reader.signed("a sum")?)
+        }
         RESULT_ADVANCED => CommandResult::Advanced(decode_usize(reader)?),
         RESULT_SESSION_OPENED => CommandResult::SessionOpened(decode_session_id(reader)?),
         RESULT_REFUSED => CommandResult::Refused(decode_rejection(reader)?),

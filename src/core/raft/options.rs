@@ -24,7 +24,8 @@ pub struct Options {
     /// as large as the last snapshot, or twice as large from 2 MiB on.
     pub snapshot_threshold: u64,
     /// Size limit for the log, in bytes. Above this size, the node takes a snapshot even
-    /// if it has applied fewer than `snapshot_threshold` entries since the last one.
+    /// if it has applied fewer than `snapshot_threshold` entries since the last one. If the memory
+    /// allows, a snapshot of 2 MiB or more raises the limit to its own size.
     pub log_bytes_max: usize,
     /// Maximum size of a snapshot that the node caches in memory for lagging followers, in bytes.
     ///

@@ -3,6 +3,7 @@
 //! The driver reports how much memory and disk the node has. Three rules follow from that:
 //! 1. Beyond the quota, the leader rejects a write that adds data, before it proposes it. The state
 //!    machine knows no quota, so members may have different ones, and data above it still opens.
+//!    The write waits instead if the removal of expired entries may make room for it.
 //! 2. A snapshot is due before the log takes the room that the snapshot needs, and when it would
 //!    free most of the folder.
 //! 3. While that snapshot is being saved, writes wait rather than let the log outgrow the disk or the memory.
@@ -112,28 +113,39 @@ impl Quota {
     }
 
     /// Decides on a command whose puts have this size. `adds_data` compares them with what they replace.
+    ///
+    /// `expects_room` tells whether the data may soon shrink by a number of bytes.
     pub(super) fn admit(
         &self,
         usage: Usage,
         put_bytes: u64,
         adds_data: impl FnOnce() -> bool,
+        expects_room: impl FnOnce(u64) -> bool,
     ) -> Result<(), ForwardRejection> {
+        let unapplied = self.proposed_bytes + put_bytes;
+        let reject = |excess, why| match expects_room(excess) {
+            true => ForwardRejection::Busy,
+            false => ForwardRejection::Refused(why),
+        };
         if let Some((quota, remedy)) = self.limit(usage)
             && usage.data + self.proposed_bytes + put_bytes > quota
             && adds_data()
         {
-            return Err(ForwardRejection::Refused(format!(
-                "{FULL}: the node has {} bytes of data, and {put_bytes} more would pass its quota of {quota}; \
+            return Err(reject(
+                usage.data + unapplied - quota,
+                format!(
+                    "{FULL}: the node has {} bytes of data, and {put_bytes} more would pass its quota of {quota}; \
                  delete entries, {remedy}, or move data to a store.sql",
-                usage.data + self.proposed_bytes
-            )));
+                    usage.data + self.proposed_bytes
+                ),
+            ));
         }
         let Some(disk) = self.disk else { return Ok(()) };
         // Even a put that replaces an entry adds to the recent changes, which a snapshot contains.
-        let unapplied = self.proposed_bytes + put_bytes;
-        if put_bytes > SMALL_PUT_BYTES && usage.next_snapshot + unapplied > disk.room / 16 * 7 {
+        let excess = (usage.next_snapshot + unapplied).saturating_sub(disk.room / 16 * 7);
+        if put_bytes > SMALL_PUT_BYTES && excess > 0 {
             let why = format!("{FULL}: the next snapshot would not fit; {FREE_THE_DISK}");
-            return Err(ForwardRejection::Refused(why));
+            return Err(reject(excess, why));
         }
         let fills_disk = disk.log + unapplied > room_for_log(disk, usage) / 4 * 3;
         let fills_memory = (disk.full_segments + unapplied) / 2 > self.log_bytes_max();
@@ -157,6 +169,14 @@ impl Quota {
     /// Returns the size of the log that a start can hold in memory, in bytes.
     pub(super) fn log_bytes_max(&self) -> u64 {
         self.memory_bytes.map_or(u64::MAX, |bytes| bytes / 24)
+    }
+
+    /// Returns the size of a log for which the data leaves memory, in bytes.
+    ///
+    /// A log can double while a snapshot is saved, and a start needs twice its size.
+    pub(super) fn spare_log_bytes(&self, usage: Usage) -> u64 {
+        let taken = usage.data / 4 * usage.memory_per_four_bytes() + self.replica_bytes;
+        self.memory_bytes.map_or(u64::MAX, |bytes| usage.divide(bytes).0.saturating_sub(taken) / 4)
     }
 
     /// Returns true if a snapshot fits on the disk. A failed one would stop the node.

@@ -2,7 +2,7 @@
 //!
 //! Up to the first lost entry, the log replays as always. Behind it, the state is unknown, and so
 //! is the result of each condition. Commands without conditions still apply there. The others are
-//! left out as a whole, and their keys are reported.
+//! left out as a whole, and their keys are reported. An increment counts as conditional.
 //!
 //! A cluster that was not restored has started empty, so a log that is whole from its start needs
 //! no snapshot. The data is never in memory more than twice, as at the start of a node.
@@ -142,15 +142,23 @@ impl SalvagedMachine {
 /// The sessions in the log name the epoch. Versions give a restore away: they have another epoch, or
 /// more revisions than the log has entries. The majority decides, because a client may come from
 /// another cluster, and damage may change a version.
+///
+/// An increment names no version. But a cluster that starts empty switches to format version 2 before
+/// it, and a restored one has that version from its backup.
 fn epoch_of_empty_start(
     log: &[StoredEntry],
     damaged: Option<&DamagedSnapshot>,
     unused_epoch: u64,
 ) -> Option<u64> {
     let (mut votes, mut required) = (BTreeMap::<u64, (u64, u64)>::new(), Vec::new());
+    let mut has_first_switch = false;
     for entry in log {
         let Some(bytes) = command_bytes(entry) else { continue };
+        has_first_switch |= LogEntry::switches_to(&bytes) == Some(SHAPES_FORMAT);
         let command = LogEntry::decode(bytes).ok()?.command;
+        if command.action.increment().is_some() && !has_first_switch {
+            return None;
+        }
         if let Some(stamp) = command.session {
             votes.entry(stamp.session.epoch).or_default().0 += 1;
         }

@@ -125,6 +125,13 @@ pub enum Version {
 pub struct StampVersion([u8; 23]);
 
 impl StampVersion {
+    /// Returns a version from the end of time, which no write gets.
+    pub(super) const fn reserved(number: u8) -> Self {
+        let mut bytes = [u8::MAX; 23];
+        bytes[22] = number;
+        Self(bytes)
+    }
+
     /// Creates the version of a write that `member` made at `time`, in its start number
     /// `incarnation`.
     #[must_use]
@@ -409,13 +416,20 @@ pub struct ListQuery {
     limit: usize,
     /// Memory of the decoded entries at which the page ends, in bytes. It applies only within this process.
     pub(crate) memory_max: Option<usize>,
+    pub(crate) omits_values: bool,
 }
 
 impl ListQuery {
     /// Creates a query for the first page of all keys, with the default limit.
     #[must_use]
     pub const fn new() -> Self {
-        Self { prefix: Vec::new(), after: Vec::new(), limit: PAGE_ITEMS_DEFAULT, memory_max: None }
+        Self {
+            prefix: Vec::new(),
+            after: Vec::new(),
+            limit: PAGE_ITEMS_DEFAULT,
+            memory_max: None,
+            omits_values: false,
+        }
     }
 
     /// Restricts the query to keys with a prefix. The prefix has no wildcards.
@@ -438,6 +452,13 @@ impl ListQuery {
     pub fn limit(mut self, limit: usize) -> Self {
         self.limit = if limit == 0 { PAGE_ITEMS_DEFAULT } else { limit.min(PAGE_ITEMS_MAX) };
         self
+    }
+
+    /// Lets the store return `true` in place of each value, for a caller that needs only the keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_values(self) -> Self {
+        Self { omits_values: true, ..self }
     }
 
     /// Returns the maximum number of items on the page.

@@ -257,6 +257,7 @@ pub const RAFT_INFLIGHT_MESSAGES_MAX: usize = 64;
 pub const RAFT_UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
 
 /// Size of the log, in memory or only on disk, at which a node takes a snapshot, in bytes.
+/// If the memory allows, the log may grow to the size of the last snapshot.
 pub const RAFT_LOG_BYTES_MAX: usize = 64 << 20;
 
 /// Maximum size of a snapshot that a node caches in memory for lagging members, in bytes.

@@ -13,6 +13,7 @@ pub mod fault_errors;
 #[cfg(feature = "store")]
 pub(crate) mod footprint;
 pub mod hlc;
+pub(crate) mod increment;
 pub mod keyspace;
 pub mod limits;
 #[cfg(any(feature = "explain", feature = "node"))]

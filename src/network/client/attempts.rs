@@ -6,14 +6,17 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::direct::DirectReader;
 use super::own_cluster::{OwnCluster, ask};
 use super::{BACKOFF_MAX, BACKOFF_MIN, CONNECT_TIMEOUT, ClientOptions};
+use crate::adapters::storage_fs::load_time;
 use crate::adapters::transport::{Connection, Names, TransportError, local};
 use crate::core::kv::QualifiedKey;
 use crate::core::types::entry::Key;
@@ -30,11 +33,24 @@ pub struct Dialer {
     pub options: ClientOptions,
     pub own_cluster: OwnCluster,
     pub names: Names,
+    pub direct: DirectReader,
+    /// The data of the node, if that runs on this computer.
+    pub folders: Vec<PathBuf>,
 }
 
 impl Dialer {
     pub fn new(options: ClientOptions) -> Self {
-        Self { options, own_cluster: OwnCluster::default(), names: Names::default() }
+        Self {
+            options,
+            own_cluster: OwnCluster::default(),
+            names: Names::default(),
+            direct: DirectReader::default(),
+            folders: Vec::new(),
+        }
+    }
+
+    pub fn load_time(&self) -> Duration {
+        load_time(&self.folders)
     }
 
     /// Returns an address for each node, as far as the names are resolved.

@@ -90,6 +90,8 @@ pub struct ConnectionTask {
     /// Errors from the latest attempts to connect. They explain why a request could not be sent.
     connect_errors: String,
     is_connected: bool,
+    /// Time that each request gets in addition, until a node shows that it has loaded its data.
+    load_time: Duration,
     /// Format version of the connection.
     format: u8,
     /// Lag of log time that the connected node has announced, in milliseconds.
@@ -135,6 +137,7 @@ impl ConnectionTask {
 
     fn new(dialer: Dialer, messages: mpsc::UnboundedReceiver<Message>) -> Self {
         Self {
+            load_time: dialer.load_time(),
             dialer,
             is_patient: false,
             messages,
@@ -241,6 +244,7 @@ impl ConnectionTask {
     /// Returns when the connection breaks, or when the client should try another node.
     async fn use_connection(&mut self, connection: Connection) -> Result<(), ClientDropped> {
         let Connection { mut sender, mut receiver, .. } = connection;
+        let _escort = self.dialer.direct.escort(self.format);
         let connected_at = Instant::now();
         let mut silence = pin!(sleep(SILENCE_MAX));
         let mut keepalive = pin!(sleep(KEEPALIVE_PERIOD));
@@ -356,6 +360,7 @@ impl ConnectionTask {
                 if self.is_connected {
                     self.unsent_requests.push_back(id);
                 }
+                let deadline = deadline + self.load_time;
                 self.pending.insert(id, PendingRequest::new(request, deadline, response_sender));
             }
             Message::Cancel(id) => {
@@ -467,6 +472,10 @@ impl ConnectionTask {
         if let Some(asked_at) = pending.asked_at.take_if(|_| is_success(&response)) {
             self.search.latency = asked_at.elapsed();
             self.search.handle_progress();
+        }
+
+        if is_success(&response) {
+            self.load_time = Duration::ZERO;
         }
 
         // A refused request had no effect. The caller sees the refusal if no address does better.
@@ -592,6 +601,10 @@ impl ConnectionTask {
         self.search = Search::new(Duration::ZERO);
         self.unsent_requests.clear();
         self.cancellations_to_send.clear();
+        if self.load_time.is_zero() {
+            self.load_time = self.dialer.load_time();
+            self.pending.extend_deadlines(IDLE_SLEEP, self.load_time);
+        }
 
         for id in self.pending.ids() {
             let Some(pending) = self.pending.get(id) else { continue };

@@ -7,7 +7,7 @@
 //!
 //! Invariants:
 //! 1. Each call ends at its deadline, or at most 100 ms later. Only the client of an engine, whose
-//!    caller has chosen no deadline, waits longer while a call makes progress.
+//!    caller has chosen no deadline, waits longer while a call makes progress or a node loads its data.
 //! 2. If a request was sent and not answered, its outcome is unknown; if it was never sent, nothing
 //!    has happened.
 //! 3. A watch returns every change once and in order, even if connections break.
@@ -18,6 +18,7 @@
 mod attempts;
 mod backup;
 mod connection;
+mod direct;
 mod own_cluster;
 mod pending;
 mod position_recorder;
@@ -53,6 +54,8 @@ use crate::network::protocol::{
 use attempts::Dialer;
 pub use backup::Backup;
 use connection::{ConnectionTask, Message};
+#[cfg(feature = "blocking")]
+pub(crate) use direct::with_one_blocking_read;
 pub(crate) use own_cluster::ask_for_status;
 use pending::{CompletedRequest, ResponseSender};
 pub use position_recorder::{OperationPosition, PositionRecorder};
@@ -165,19 +168,30 @@ impl Client {
     /// Creates a client. It connects at the first request, in a task of the current tokio runtime.
     #[must_use]
     pub fn new(options: ClientOptions) -> Self {
-        Self::with_optional_observer(options, None, false)
+        Self::with_optional_observer(Dialer::new(options), None, false)
     }
 
     /// Creates a client that reports its commands and reads to an observer.
     #[must_use]
     pub fn with_observer(options: ClientOptions, observer: Arc<dyn ClientObserver>) -> Self {
-        Self::with_optional_observer(options, Some(observer), false)
+        Self::with_optional_observer(Dialer::new(options), Some(observer), false)
     }
 
     /// Creates a client whose calls outlast their timeouts while they make progress.
     #[cfg(feature = "store")]
     pub(crate) fn patient(options: ClientOptions) -> Self {
-        Self::with_optional_observer(options, None, true)
+        Self::with_optional_observer(Dialer::new(options), None, true)
+    }
+
+    /// Creates a client whose calls also wait for as long as a new node may need to load these folders.
+    #[cfg(feature = "store")]
+    pub(crate) fn of_folders(options: ClientOptions, folders: &[std::path::PathBuf]) -> Self {
+        let dialer = Dialer { folders: folders.into(), ..Dialer::new(options) };
+        Self::with_optional_observer(dialer, None, false)
+    }
+
+    pub(crate) fn load_time(&self) -> Duration {
+        self.shared.dialer.load_time()
     }
 
     /// Creates the client that an engine uses.
@@ -226,12 +240,12 @@ impl Client {
     }
 
     fn with_optional_observer(
-        options: ClientOptions,
+        dialer: Dialer,
         observer: Option<Arc<dyn ClientObserver>>,
         is_patient: bool,
     ) -> Self {
         let shared = SharedState {
-            dialer: Dialer::new(options),
+            dialer,
             is_patient,
             observer,
             main_task: OnceLock::new(),
@@ -459,6 +473,11 @@ impl Client {
 
     /// Sends a request that has one response, and waits for it.
     async fn request(&self, request: ClientRequest, timeout: Duration) -> CompletedRequest {
+        let SharedState { dialer, announced, .. } = &*self.shared;
+        if let Some(response) = dialer.direct.read(&dialer.options, &request, &announced.lag_ms) {
+            return CompletedRequest { result: Ok(response), was_repeated: false };
+        }
+
         // The client limits its concurrent requests, so we hold a permit until this one is done.
         let deadline = deadline_after(timeout);
         let Some(_permit) = self.acquire_permit(deadline).await else {
@@ -564,15 +583,14 @@ impl ClientOptions {
         }
     }
 
+    fn greeting(&self) -> Greeting {
+        let (name, address) = (self.name.clone(), String::new());
+        Greeting { role: Role::Client, cluster: None, id: None, name, address }
+    }
+
     /// Connects to a node, in the newest format version that the node knows.
     async fn connect(&self, names: &Names, address: &str) -> Result<Connection, TransportError> {
-        let greeting = Greeting {
-            role: Role::Client,
-            cluster: None,
-            id: None,
-            name: self.name.clone(),
-            address: String::new(),
-        };
+        let greeting = self.greeting();
         if let Some(socket) = local::socket_of(address) {
             return local::connect(&socket, &greeting, CONNECT_TIMEOUT).await;
         }

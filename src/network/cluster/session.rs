@@ -107,9 +107,13 @@ impl ClusterSession {
     pub async fn write(&self, action: Action, timeout: Duration) -> Result<CommandResult> {
         let _counted = RunningBytes::add(&self.line.running_bytes, action.put_bytes());
         let timeout = timeout.min(TIMEOUT_WITHOUT_OVERFLOW);
-        if matches!(&self.access, ClusterAccess::Client(client) if client.is_patient()) {
+        if let ClusterAccess::Client(client) = &self.access
+            && self.lock_state().client_session.needs_opening()
+            && let load_time = client.load_time()
+            && (client.is_patient() || !load_time.is_zero())
+        {
             // The search for a node must not leave the write too little time for a known outcome.
-            self.open_if_needed(Instant::now() + timeout).await?;
+            self.open_if_needed(Instant::now() + timeout + load_time).await?;
         }
         let deadline = Instant::now() + timeout;
         // The client session can expire at any time. Then start over in a new session.

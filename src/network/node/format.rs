@@ -6,8 +6,10 @@
 //! - keeps the shapes of values in CRDT writes;
 //! - marks its directory, so that an older release refuses to open it.
 
+use tokio::sync::watch;
+
 use crate::adapters::transport::{ALL_FORMATS, Formats};
-use crate::core::kv::{FIRST_FORMAT, SHAPES_FORMAT};
+use crate::core::kv::{DEADLINES_FORMAT, FIRST_FORMAT, NEWEST_FORMAT, SHAPES_FORMAT};
 use crate::core::raft;
 
 /// Progress of the cluster from the first format version.
@@ -52,5 +54,32 @@ impl FormatPhase {
     /// Returns the formats in which this node may talk to another node.
     pub fn formats_of_peers(self) -> Formats {
         self.format()..=*ALL_FORMATS.end()
+    }
+}
+
+/// Time in which the other processes of a folder connect to a new node, in milliseconds.
+const RECONNECT_MS: u64 = 2_000;
+
+/// Puts off the switch for increments while a process of an older release may have to take over the folder.
+pub(super) struct OlderProcesses {
+    /// Each connection of such a process has a receiver.
+    connections: watch::Sender<()>,
+    expected_until_ms: u64,
+}
+
+impl OlderProcesses {
+    pub fn new(connections: watch::Sender<()>, is_folder_new: bool, now_ms: u64) -> Self {
+        Self {
+            connections,
+            expected_until_ms: if is_folder_new { 0 } else { now_ms + RECONNECT_MS },
+        }
+    }
+
+    /// Returns the newest format to which this node may switch.
+    pub fn allowed_format(&mut self, now_ms: u64) -> u8 {
+        if self.connections.receiver_count() > 0 {
+            self.expected_until_ms = now_ms + RECONNECT_MS;
+        }
+        if now_ms < self.expected_until_ms { DEADLINES_FORMAT } else { NEWEST_FORMAT }
     }
 }

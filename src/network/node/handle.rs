@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
-use crate::core::kv::{Command, StateMachine};
+use crate::core::kv::{Command, StateMachine, WatchIndex};
 use crate::core::raft::{Failure, FailureReason, Request, RequestId, Success};
 use crate::core::types::clock::Clock;
 use crate::network::protocol::{AppliedWrite, MemberStatus, NodeStatus, Phase, StoreRow};
@@ -19,10 +19,11 @@ use super::driver_inbox::{DetailedStatus, Input, PendingRequest, ResponseSender}
 use super::format::FormatPhase;
 use super::health::Health;
 use super::metrics::Metrics;
+use super::options::NodeOptions;
 use super::presence::Presences;
 use super::receipts::SlowLinks;
 use super::replica_driver::CrdtHandle;
-use crate::core::types::limits::{NODE_INBOX_MAX, crossed};
+use crate::core::types::limits::{CLIENT_BACKUPS_MAX, NODE_INBOX_MAX, crossed};
 
 const PANICKED: &str = "it has panicked";
 
@@ -32,6 +33,11 @@ pub struct NodeHandle {
     pub(super) inbox: mpsc::Sender<Input>,
     pub(super) crdt: CrdtHandle,
     pub(super) published: watch::Receiver<PublishedState>,
+    pub(crate) watches: WatchIndex,
+    /// Changes whenever the clients of quiet watches need a newer position.
+    pub(super) history_moves: watch::Sender<()>,
+    /// Each process of an older release that shares the folder has a receiver.
+    pub(super) older_processes: watch::Sender<()>,
     pub(super) format_phase: watch::Receiver<FormatPhase>,
     pub(crate) health: watch::Receiver<Health>,
     /// Monotonic clock of the node.
@@ -101,6 +107,37 @@ impl PublishedState {
 }
 
 impl NodeHandle {
+    pub(super) fn new(
+        options: &NodeOptions,
+        inbox: mpsc::Sender<Input>,
+        crdt: CrdtHandle,
+        (published, format_phase, health): (
+            watch::Receiver<PublishedState>,
+            watch::Receiver<FormatPhase>,
+            watch::Receiver<Health>,
+        ),
+        configured_stores: Vec<StoreRow>,
+    ) -> Self {
+        Self {
+            inbox,
+            crdt,
+            published,
+            watches: WatchIndex::default(),
+            history_moves: watch::Sender::default(),
+            older_processes: watch::Sender::default(),
+            format_phase,
+            health,
+            monotonic: Arc::clone(&options.monotonic),
+            metrics: Arc::default(),
+            direct_reads: Arc::default(),
+            presences: Arc::default(),
+            configured_stores: configured_stores.into(),
+            slow_links: SlowLinks::default(),
+            timing_ms: [options.raft.clock_bound_ms, options.raft.election_ms()],
+            backup_permits: Arc::new(Semaphore::new(CLIENT_BACKUPS_MAX)),
+        }
+    }
+
     /// Sends a request to the node and waits for the response.
     ///
     /// # Errors

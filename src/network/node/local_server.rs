@@ -17,6 +17,7 @@ use super::listen::{ACCEPT_PAUSE, HANDSHAKE_TIMEOUT};
 use super::owned_task::OwnedTask;
 use crate::adapters::transport::{Greeting, Role, local};
 use crate::core::gossip::ReplicaKind;
+use crate::core::kv::NEWEST_FORMAT;
 use crate::core::types::limits::CONNECTIONS_MAX;
 
 /// Time for which a closing server waits for its running requests, and then again for its clients.
@@ -114,6 +115,8 @@ async fn accept(
         connections.push(OwnedTask::spawn(async move {
             // A process that only tests whether the socket is served sends no handshake.
             if let Ok(connection) = local::accept(stream, &greeting, HANDSHAKE_TIMEOUT).await {
+                let is_older = connection.receiver.format < NEWEST_FORMAT;
+                let _older = is_older.then(|| node.older_processes.subscribe());
                 let mut is_closing = is_closing.subscribe();
                 let closing = async move {
                     _ = is_closing.wait_for(|is_closing| *is_closing).await;

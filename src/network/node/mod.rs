@@ -71,19 +71,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::net::TcpListener;
-use tokio::sync::{Mutex, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::info;
 
 use crate::adapters::fork::Marked;
 use crate::adapters::transport::{Greeting, Role};
 use crate::core::crdt::MemberId;
+use crate::core::kv::WatchScanner;
 use crate::core::raft::{ClusterId, Identity, RaftId};
 use crate::core::storage::{
     DiskErrorKind, Recovered, SharedDisk, Storage, StorageError, StorageOptions,
 };
 use crate::core::types::error::{Error, ErrorKind, Result};
-use crate::core::types::limits::{CLIENT_BACKUPS_MAX, NODE_INBOX_MAX, limit};
+use crate::core::types::limits::{NODE_INBOX_MAX, limit};
 use crate::network::protocol::StoreRow;
 
 pub use backup::{BACKUP_HEAD, read_backup};
@@ -247,21 +248,8 @@ impl ClusterNode {
         let (phase, health) = (format_phase.subscribe(), monitor.health.subscribe());
         let (crdt, channels) =
             replica_driver::channels(&options, disk.is_some(), phase, health, members.subscribe());
-        let handle = NodeHandle {
-            inbox,
-            crdt,
-            published: published.subscribe(),
-            format_phase: format_phase.subscribe(),
-            health: monitor.health.subscribe(),
-            monotonic: Arc::clone(&options.monotonic),
-            metrics: Arc::default(),
-            direct_reads: Arc::default(),
-            presences: Arc::default(),
-            configured_stores: configured_stores.into(),
-            slow_links: receipts::SlowLinks::default(),
-            timing_ms: [options.raft.clock_bound_ms, options.raft.election_ms()],
-            backup_permits: Arc::new(Semaphore::new(CLIENT_BACKUPS_MAX)),
-        };
+        let states = (published.subscribe(), format_phase.subscribe(), monitor.health.subscribe());
+        let handle = NodeHandle::new(&options, inbox, crdt, states, configured_stores);
 
         let listeners = start_listeners(&options, &identity, &handle, &members_receiver).await?;
         let links = new_links(&options, &identity, &handle);
@@ -284,6 +272,9 @@ impl ClusterNode {
             metrics: Arc::clone(&handle.metrics),
             inbox: inputs,
             state_sender: published,
+            watches: WatchScanner(handle.watches.clone()),
+            history_moves: handle.history_moves.clone(),
+            older_processes: handle.older_processes.clone(),
             format_phase,
             monitor,
             disk_timer,

@@ -1,6 +1,6 @@
 //! Converts messages for a node or client that knows only an older format version.
 
-use super::{ClientRequest, ClientResponse, ReplicaRequest};
+use super::{ClientRequest, ClientResponse, Read, ReplicaRequest};
 use crate::adapters::transport::RECEIPTS_FORMAT;
 use crate::core::kv::reduce_put;
 use crate::core::types::error::Error;
@@ -25,6 +25,11 @@ impl ClientRequest {
             Self::Write(command) => command.action.reduce_to_format(format),
             Self::Replica(_, ReplicaRequest::Put { value, ttl, .. }) => {
                 reduce_put(value, ttl, format)
+            }
+            Self::Read(Read::Page(_, query))
+            | Self::ReadWithPosition(Read::Page(_, query))
+            | Self::Replica(_, ReplicaRequest::Page(_, query)) => {
+                query.omits_values &= format >= RECEIPTS_FORMAT;
             }
             _ => {}
         }

@@ -62,6 +62,8 @@ pub(crate) const RESTORED_ID: u64 = u64::MAX - 1;
 pub(crate) const TIMING_ID: u64 = u64::MAX - 2;
 /// Request id of the responses with which a node reports that long requests are still arriving.
 pub(crate) const RECEIVING_ID: u64 = u64::MAX - 3;
+/// Byte before the limit of a page that needs no values, since format version 4. No limit is 0.
+const WITHOUT_VALUES: u8 = 0;
 /// Frame type of a keepalive, in both directions.
 const KEEPALIVE: u8 = 0;
 
@@ -139,6 +141,9 @@ fn write_page_query(writer: &mut Writer, keyspace: &Keyspace, query: &ListQuery)
     writer.bytes(keyspace.as_str().as_bytes());
     writer.bytes(&query.prefix);
     writer.bytes(&query.after);
+    if query.omits_values {
+        writer.byte(WITHOUT_VALUES);
+    }
     writer.count(query.items_max());
 }
 
@@ -147,6 +152,7 @@ fn read_page_query(reader: &mut Reader) -> Decoded<(Keyspace, ListQuery)> {
     let keyspace = read_keyspace(reader)?;
     let prefix = reader.bytes("a prefix")?;
     let cursor = reader.bytes("a cursor")?;
+    let omits_values = reader.skip(WITHOUT_VALUES);
     let items_max = read_count(reader)?;
 
     // `limit` clamps its argument to the valid range, but we want to reject an invalid one.
@@ -154,7 +160,7 @@ fn read_page_query(reader: &mut Reader) -> Decoded<(Keyspace, ListQuery)> {
     if query.items_max() != items_max {
         return Err(reader.expected("a limit"));
     }
-    Ok((keyspace, query))
+    Ok((keyspace, if omits_values { query.without_values() } else { query }))
 }
 
 /// Reads a boolean: the byte 0 or 1.

@@ -61,9 +61,11 @@ impl OpenNode {
     }
 
     pub(super) fn client_of_socket(options: &ClusterOptions) -> Self {
-        let addresses = local::address_of(&NodeFolders::new(options).socket).into_iter().collect();
-        let name = options.name.clone();
-        Self::client(Client::new(ClientOptions { addresses, secret: local::SECRET, name }))
+        let NodeFolders { socket, raft_dir, crdt_dir, .. } = NodeFolders::new(options);
+        let addresses = local::address_of(&socket).into_iter().collect();
+        let options =
+            ClientOptions { addresses, secret: local::SECRET, name: options.name.clone() };
+        Self::client(Client::of_folders(options, &[raft_dir, crdt_dir]))
     }
 
     /// Returns None if the node has no port for clients.

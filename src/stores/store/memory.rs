@@ -7,14 +7,15 @@
 //! ([`MemoryOptions::cleanup_interval`]), by the next write of the same key, and by a write that
 //! finds the store full.
 
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicI64, AtomicIsize, AtomicU64, Ordering};
 use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
 };
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::sync::watch;
 
 use super::backlog::Backlog;
 use super::state_machine::{
@@ -26,9 +27,10 @@ use super::wall_time::WithDeadlines as _;
 use super::watch::{ChangeSource, NextChange};
 use super::watch_cursor::{WatchCursor, closed_error};
 use super::{Backend, Consistency, Info, RawWallClock, Store, SystemClock, Watch, WatchQuery};
+use crate::adapters::heap::HeapTrimmer;
 use crate::core::kv::{
-    Action, Command, CommandResult, Distance, FreeSpace, KeyRef, QualifiedKey, SessionId,
-    SessionStamp, StateMachine, Write,
+    Action, Command, CommandResult, FreeSpace, KeyRef, QualifiedKey, SessionId, SessionStamp,
+    StateMachine, WatchScanner, Write,
 };
 use crate::core::policy::Rights;
 use crate::core::types::clock::{Clock, UnixMillis};
@@ -83,8 +85,8 @@ pub struct MemoryStore {
     machine: RwLock<StateMachine>,
     /// Number of the next command. It names client sessions, and orders them for eviction.
     next_log_index: AtomicU64,
-    /// Channel that wakes the store's watches when an entry changes or the store closes.
-    notifications: watch::Sender<Notification>,
+    trimmer: HeapTrimmer,
+    watches: WatchScanner,
     /// The watches. Writers move them on, because the store may have no runtime for a task.
     feeds: Mutex<Vec<Weak<Mutex<Feed>>>>,
 }
@@ -102,14 +104,6 @@ impl Feed {
         let change = self.cursor.next(machine).transpose();
         change.map(|change| self.backlog.push(position, change, self.cursor.shapes())).is_some()
     }
-}
-
-/// Notification that an entry of the store has changed, or that the store has closed.
-#[derive(Clone, Copy, Default)]
-struct Notification {
-    /// Changes since a writer has last moved the watches on.
-    distance: Distance,
-    is_closed: bool,
 }
 
 impl MemoryStore {
@@ -167,7 +161,8 @@ impl MemoryStore {
             clock: clock.unwrap_or_else(|| Arc::new(SystemClock::new())),
             machine: RwLock::new(machine),
             next_log_index: AtomicU64::new(1),
-            notifications: watch::Sender::new(Notification::default()),
+            trimmer: HeapTrimmer::default(),
+            watches: WatchScanner::default(),
             feeds: Mutex::default(),
         });
 
@@ -273,15 +268,10 @@ impl MemoryStore {
     ) -> CommandResult {
         let log_index = self.next_log_index.fetch_add(1, Ordering::Relaxed);
         let applied = machine.apply(log_index, now, command);
-        if let Some(change) = applied.change {
-            self.notifications.send_modify(|latest| {
-                latest.distance.add(&change);
-                if latest.distance.is_far() {
-                    latest.distance = Distance::default();
-                    self.fill_backlogs(machine);
-                }
-            });
+        if self.watches.scan(machine) {
+            self.fill_backlogs(machine);
         }
+        self.trimmer.observe(machine.data_size().0);
         applied.reply
     }
 
@@ -317,6 +307,10 @@ impl Store for MemoryStore {
             watch: true,
             synchronous: None, // Only SQLite has this setting.
         }
+    }
+
+    fn can_increment(&self) -> bool {
+        true
     }
 
     async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
@@ -384,16 +378,18 @@ impl Store for MemoryStore {
     }
 
     async fn watch(&self, query: &WatchQuery, rights: &Rights) -> Result<Watch> {
-        let notifications = self.notifications.subscribe();
         let machine = self.read_lock()?;
-        let cursor = WatchCursor::new(&machine, &self.keyspace, query, rights)?;
+        let mut cursor = WatchCursor::new(&machine, &self.keyspace, query, rights)?;
+        cursor.subscription = Some(self.watches.0.subscribe(self.keyspace.as_str(), &query.prefix));
         let feed = Arc::new(Mutex::new(Feed { cursor, backlog: Backlog::after(query.after) }));
         let mut feeds = lock(&self.feeds);
-        if feeds.len() >= 2 * self.notifications.receiver_count() {
+        if feeds.len() == feeds.capacity() {
             feeds.retain(|feed| feed.strong_count() > 0);
+            let count = feeds.len();
+            feeds.reserve(count);
         }
         feeds.push(Arc::downgrade(&feed));
-        Ok(Watch::new(MemoryChangeSource { store: self.weak_self.clone(), notifications, feed }))
+        Ok(Watch::new(MemoryChangeSource { store: self.weak_self.clone(), feed }))
     }
 
     async fn open_session(&self) -> Result<SessionId> {
@@ -420,7 +416,7 @@ impl Store for MemoryStore {
     }
 
     async fn close(&self) {
-        self.notifications.send_modify(|latest| latest.is_closed = true);
+        self.watches.close();
     }
 }
 
@@ -429,13 +425,12 @@ struct MemoryChangeSource {
     /// Store that is watched. The reference is weak, so that a watch does not keep an unused store
     /// in memory.
     store: Weak<MemoryStore>,
-    notifications: watch::Receiver<Notification>,
     feed: Arc<Mutex<Feed>>,
 }
 
 impl MemoryChangeSource {
-    /// Returns the next change without waiting, or None if the watch has caught up.
-    fn next_available(&mut self) -> Result<Option<Change>> {
+    /// Returns the next change without waiting, or None if the watch has caught up and will be woken.
+    fn next_available(&mut self, waker: &Waker) -> Result<Option<Change>> {
         let store = self.store.upgrade().ok_or_else(closed_error)?;
         let machine = store.read_lock()?;
         let mut feed = lock(&self.feed);
@@ -446,28 +441,21 @@ impl MemoryChangeSource {
         let next = backlog
             .pop()
             .or_else(|| Some(backlog.deliver(cursor.next(&machine).transpose()?, cursor.shapes())));
+        // No write can come in between, because the state machine is locked.
+        if next.is_none()
+            && let Poll::Ready(Err(closed)) = cursor.poll_changed(Some(waker))
+        {
+            return Err(closed);
+        }
         Ok(next.transpose()?.map(|change| change.in_wall_time(|| store.lag_ms())))
     }
 }
 
 impl ChangeSource for MemoryChangeSource {
     fn next(&mut self) -> NextChange<'_> {
-        Box::pin(async move {
-            loop {
-                // `borrow_and_update` marks the notification as seen. Doing that first ensures that
-                // any later write wakes us below.
-                let notification = *self.notifications.borrow_and_update();
-                if let Some(change) = self.next_available()? {
-                    return Ok(change);
-                }
-
-                // No change is available. Wait for the next write, unless the store is closed.
-                if notification.is_closed {
-                    return Err(closed_error());
-                }
-                self.notifications.changed().await.map_err(|_store_dropped| closed_error())?;
-            }
-        })
+        Box::pin(poll_fn(|context| {
+            self.next_available(context.waker()).transpose().map_or(Poll::Pending, Poll::Ready)
+        }))
     }
 
     fn position(&self) -> Option<Version> {
@@ -496,8 +484,7 @@ async fn remove_expired_regularly(store: Weak<MemoryStore>, interval: Duration) 
         // Remove the entries in batches, so that writes can run in between.
         loop {
             let Some(store) = store.upgrade() else { return };
-            let is_store_closed = store.notifications.borrow().is_closed;
-            if is_store_closed {
+            if store.watches.is_closed() {
                 return;
             }
             let Ok(removed) = store.remove_expired_batch() else { return };

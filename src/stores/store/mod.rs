@@ -244,6 +244,12 @@ pub trait Store: Send + Sync {
         }
     }
 
+    /// Returns true if [`Store::put`] takes an increment, and returns the entry with the sum.
+    #[doc(hidden)]
+    fn can_increment(&self) -> bool {
+        false
+    }
+
     /// Returns the time of day by which entries expire, or None if that is the clock of this process.
     #[doc(hidden)]
     async fn time_of_day(&self) -> Result<Option<UnixMillis>> {

@@ -7,6 +7,7 @@
 //!
 //! Without a majority, reads and writes fail.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -149,7 +150,8 @@ impl RaftStore {
         // The cursor tracks the watch's position in the history of changes. We create it from the
         // current state machine, which contains every write that has been acknowledged so far.
         let state_machine = read_current_state_machine(node).await?;
-        let cursor = WatchCursor::new(&state_machine, &self.keyspace, query, rights)?;
+        let mut cursor = WatchCursor::new(&state_machine, &self.keyspace, query, rights)?;
+        cursor.subscription = Some(node.watches.subscribe(self.keyspace.as_str(), &query.prefix));
 
         // After applying commands, the node publishes a copy of its state machine on a channel.
         // `published()` returns a new receiver for that channel.
@@ -192,6 +194,10 @@ impl Store for RaftStore {
             self.session.access().write(Command::new(Action::OpenSession), TIMEOUT).await;
         let log_time = response.answer.map_err(|failure| failure.to_error())?.log_time;
         Ok(Some(UnixMillis(log_time.0.saturating_add_signed(self.lag_ms()))))
+    }
+
+    fn can_increment(&self) -> bool {
+        true
     }
 
     async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
@@ -353,6 +359,9 @@ pub(super) fn to_resolved_write(
         (Action::Write { write, .. }, CommandResult::Written(result)) => {
             to_resolved_put_or_delete(write, result)
         }
+        (_, reply) if let Some((key, increment)) = retried_action.increment() => {
+            entry_from_put_reply(key.to_key(), increment.by.into(), reply).map(ResolvedWrite::Put)
+        }
         (_, reply) => Err(unexpected_reply(&reply)),
     }
 }
@@ -397,7 +406,7 @@ impl LocalChangeSource {
     fn next_available(&mut self) -> Result<Option<Change>> {
         // Copy the node's latest state machine. A long borrow would block the node's updates.
         let (machine, is_stopped) = {
-            let published = self.state_updates.borrow_and_update();
+            let published = self.state_updates.borrow();
             if published.is_lost() {
                 return Err(closed_error());
             }
@@ -424,9 +433,7 @@ impl ChangeSource for LocalChangeSource {
                 };
                 tokio::select! {
                     biased;
-                    changed = self.state_updates.changed() => {
-                        changed.map_err(|_node_dropped| closed_error())?;
-                    }
+                    changed = poll_fn(|it| self.cursor.poll_changed(Some(it.waker()))) => changed?,
                     Ok(health) = self.health.wait_for(is_stuck) => {
                         let problem = health.problem().unwrap_or_default();
                         let message = format!("{problem}; resume the watch on another node");

@@ -64,6 +64,9 @@ pub(super) fn entry_from_put_reply(key: Key, value: Value, reply: CommandResult)
         CommandResult::Written(WriteResult::Put { version, deadline }) => {
             Ok(Entry { key, value, version, expires_at: deadline })
         }
+        _ if let Some((put, sum)) = reply.sum() => {
+            entry_from_put_reply(key, sum.into(), CommandResult::Written(put))
+        }
         reply => Err(unexpected_reply(&reply)),
     }
 }

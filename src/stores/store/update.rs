@@ -140,19 +140,36 @@ impl StoreHandle {
     /// # Errors
     /// Those of [`update`](Self::update), and `INVALID` if the value is no integer or would overflow.
     pub async fn increment(&self, key: &str, by: i64, options: UpdateOptions) -> Result<i64> {
-        let add =
-            |value: Option<Value>| update::incremented(key, value.as_ref(), by).map(Value::from);
-        Ok(self
-            .update(key, options, add)
-            .await?
-            .value
-            .as_integer()
-            .expect("the update has written an integer"))
+        let update = self.prepare_update(key, options)?;
+        // Increments need no turns among themselves, but must not overtake or outrun an update.
+        if self.unchecked().can_increment() && self.lock_context.updates.has_line(&update.name()) {
+            update.take_turn().await?;
+            update.end();
+        }
+        let mut written = update.add(by).await?;
+        if written.is_none() {
+            update.take_turn().await?;
+        }
+        while written.is_none() {
+            let counter = update.read().await?.found.map(|entry| entry.value);
+            let sum = update::incremented(key, counter.as_ref(), by).map_err(unwritten)?;
+            written = update.write(sum.into(), &Shape::Implied).await?;
+            if written.is_none() && update::should_add_again(update.progress().failures) {
+                written = update.add(by).await?;
+            }
+        }
+        Ok(written.and_then(|it| it.value.as_integer()).expect("an increment writes an integer"))
     }
 
     /// Waits for the turn of an update whose function runs in another language.
     #[doc(hidden)]
     pub async fn start_update(&self, key: &str, options: UpdateOptions) -> Result<Update> {
+        let update = self.prepare_update(key, options)?;
+        update.take_turn().await?;
+        Ok(update)
+    }
+
+    fn prepare_update(&self, key: &str, options: UpdateOptions) -> Result<Update> {
         let key = self.for_update(key).map_err(unwritten)?;
         let limit = options.timeout.min(Duration::from_millis(TTL_MS_MAX));
         // An explored actor is a process of its own, so it waits for no turn.
@@ -161,21 +178,7 @@ impl StoreHandle {
         let has_timers = !IS_BROWSER
             && virtual_deadline.is_none()
             && tokio::runtime::Handle::try_current().is_ok();
-        let (deadline, mut turn) = (has_timers.then(|| Instant::now() + limit), None);
-        if !IS_BROWSER && let Some(deadline) = deadline {
-            let waiting =
-                self.lock_context.updates.wait((self.id().to_owned(), key.clone()), deadline);
-            let late = |_| {
-                unwritten(Error::timeout(format!(
-                    "other updates of {key:?} in this process take more than {limit:?}"
-                )))
-            };
-            let rest = turn.insert(timeout(limit, waiting).await.map_err(late)?).rest();
-            if !rest.is_zero() {
-                sleep(rest).await;
-            }
-        }
-        let progress = Mutex::new(Progress { turn, ..Progress::default() });
+        let (deadline, progress) = (has_timers.then(|| Instant::now() + limit), Mutex::default());
         Ok(Update { store: self.clone(), key, options, deadline, virtual_deadline, progress })
     }
 }
@@ -201,7 +204,56 @@ struct Progress {
     failures: u32,
 }
 
+/// How a put has ended, if the update goes on.
+enum Attempt {
+    Written(Entry),
+    ConditionFailed,
+    /// The store has done nothing, and the update has paused.
+    Postponed,
+}
+
 impl Update {
+    fn name(&self) -> (String, Key) {
+        (self.store.id().to_owned(), self.key.clone())
+    }
+
+    async fn take_turn(&self) -> Result<()> {
+        if !IS_BROWSER && let Some(deadline) = self.deadline {
+            let waiting = self.store.lock_context.updates.wait(self.name(), deadline);
+            let (key, limit) = (&self.key, self.options.timeout);
+            let late = |_| {
+                unwritten(Error::timeout(format!(
+                    "other updates of {key:?} in this process take more than {limit:?}"
+                )))
+            };
+            let left = deadline.saturating_duration_since(Instant::now());
+            let turn = timeout(left, waiting).await.map_err(late)?;
+            let rest = self.progress().turn.insert(turn).rest();
+            if !rest.is_zero() {
+                sleep(rest).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets the store add to the counter. Returns None if the store declines, which has no effect.
+    async fn add(&self, by: i64) -> Result<Option<Entry>> {
+        let (store, options) =
+            (self.store.unchecked(), update::increment_options(self.options.expiry));
+        while store.can_increment() {
+            self.store.check_released().map_err(unwritten)?;
+            self.announce_retries();
+            let result = store.put(self.key.clone(), by.into(), options).await.map_err(unwritten);
+            trace("adds up to", result.as_ref().map(Some));
+            match self.settle(result).await? {
+                Attempt::Written(entry) => return Ok(Some(entry)),
+                Attempt::ConditionFailed => break,
+                Attempt::Postponed => {}
+            }
+        }
+        Ok(None)
+    }
+
     pub async fn read(&self) -> Result<Read<Option<Entry>>> {
         loop {
             self.progress().attempt_start = self.deadline.map(|_| Instant::now());
@@ -239,16 +291,33 @@ impl Update {
             result = self.store.put(self.key.as_str(), value, options).await;
         }
         trace("puts", result.as_ref().map(Some));
-        let mut in_doubt = None;
         let attempt_ms =
             self.progress().attempt_start.map_or(0, |it| it.elapsed().as_millis() as u64);
         let random = if IS_BROWSER { 1 } else { getrandom::u64().unwrap_or(1) };
+        let backoff_ms = update::backoff_ms(self.progress().failures, attempt_ms, random);
+        let entry = match self.settle(result).await? {
+            Attempt::Written(entry) => entry,
+            Attempt::ConditionFailed if !self.may_retry(backoff_ms).await => {
+                return Err(self.outrun_error());
+            }
+            Attempt::ConditionFailed | Attempt::Postponed => return Ok(None),
+        };
+        let turn = self.progress().turn.take();
+        if let Some(turn) = turn.filter(|_| self.store.backend() != Backend::Memory) {
+            turn.end(|pace| pace.rest_ms(options.condition, entry.version, attempt_ms, random));
+        }
+        Ok(Some(entry))
+    }
+
+    /// Resolves a put until its outcome is known.
+    async fn settle(&self, mut result: Result<Entry>) -> Result<Attempt> {
+        let mut in_doubt = None;
         while let Err(error) = result {
-            let backoff_ms = update::backoff_ms(self.progress().failures, attempt_ms, random);
             match update::after_failure(&error, in_doubt.is_some()) {
-                Next::StartOver if self.may_retry(backoff_ms).await => return Ok(None),
-                Next::StartOver => return Err(self.outrun_error()),
-                Next::StartOverLater if self.may_retry(PAUSE_MS_MAX).await => return Ok(None),
+                Next::StartOver => return Ok(Attempt::ConditionFailed),
+                Next::StartOverLater if self.may_retry(PAUSE_MS_MAX).await => {
+                    return Ok(Attempt::Postponed);
+                }
                 Next::Resolve if self.may_retry(PAUSE_MS_MAX).await => {}
                 Next::StayInDoubt => return Err(in_doubt.unwrap_or(error)),
                 Next::StartOverLater | Next::Resolve | Next::Fail => return Err(error),
@@ -263,11 +332,7 @@ impl Update {
                 );
             trace("resolves", result.as_ref().map(Some));
         }
-        let (entry, turn) = (result?, self.progress().turn.take());
-        if let Some(turn) = turn.filter(|_| self.store.backend() != Backend::Memory) {
-            turn.end(|pace| pace.rest_ms(options.condition, entry.version, attempt_ms, random));
-        }
-        Ok(Some(entry))
+        result.map(Attempt::Written)
     }
 
     /// Lets the next update of the key start, as dropping this one does.

@@ -40,6 +40,10 @@ pub(super) struct Turn {
 }
 
 impl Turns {
+    pub fn has_line(&self, name: &Name) -> bool {
+        self.state().lines.contains_key(name)
+    }
+
     pub async fn wait(&self, name: Name, deadline: Instant) -> Turn {
         let line = {
             let lines = &mut self.state().lines;

@@ -6,9 +6,11 @@
 //! A [`WatchCursor`] scans the revisions in order, and a [`WatchFilter`] selects their events. If
 //! the state machine has *compacted* (dropped) a revision that the cursor needs, the watch fails.
 
+use std::task::{Poll, Waker};
+
 use super::WatchQuery;
 use super::wall_time::WithDeadlines as _;
-use crate::core::kv::{QualifiedKey, RevisionChange, StateMachine};
+use crate::core::kv::{QualifiedKey, RevisionChange, StateMachine, Subscription};
 use crate::core::policy::Rights;
 use crate::core::types::entry::{Change, Key, Shapes, Version};
 use crate::core::types::error::{Error, ErrorKind, Result};
@@ -29,6 +31,8 @@ pub(crate) struct WatchCursor {
     ///
     /// Before the first change, this is the version from which the caller asked to resume, if any.
     last_delivered_version: Option<Version>,
+    /// None if the watch polls, and scans every change itself.
+    pub subscription: Option<Subscription>,
 }
 
 impl WatchCursor {
@@ -53,6 +57,7 @@ impl WatchCursor {
             epoch: machine.epoch(), // A different epoch later means that a backup was restored.
             last_scanned_revision: start_after_revision,
             last_delivered_version: query.after,
+            subscription: None,
         })
     }
 
@@ -61,8 +66,20 @@ impl WatchCursor {
         self.filter.shapes()
     }
 
-    pub const fn last_scanned_version(&self) -> Version {
-        Version::Numbered { epoch: self.epoch, revision: self.last_scanned_revision }
+    pub fn last_scanned_version(&self) -> Version {
+        Version::Numbered { epoch: self.epoch, revision: self.revision_after_skip() }
+    }
+
+    fn revision_after_skip(&self) -> u64 {
+        let scanned = self.last_scanned_revision;
+        self.subscription.as_ref().map_or(scanned, |it| it.skip(scanned))
+    }
+
+    /// Is ready when [`Self::next`] may have a change again. Fails with `CANCELED` if none can follow.
+    pub fn poll_changed(&self, waker: Option<&Waker>) -> Poll<Result<()>> {
+        let Some(subscription) = &self.subscription else { return Poll::Ready(Ok(())) };
+        let has_more = subscription.rest(self.last_scanned_revision, waker);
+        has_more.map(|has_more| has_more.then_some(()).ok_or_else(closed_error))
     }
 
     /// Returns the next change to a watched key, or None if there is no new change yet.
@@ -77,6 +94,8 @@ impl WatchCursor {
             return Err(missed_changes_error(self.last_delivered_version));
         }
 
+        self.last_scanned_revision = self.revision_after_skip();
+
         // Only recent changes are kept. We get None if some that we need were already discarded.
         let Some(changes) = machine.changes_after(self.last_scanned_revision) else {
             return Err(missed_changes_error(self.last_delivered_version));
@@ -85,10 +104,11 @@ impl WatchCursor {
         for change in changes {
             self.last_scanned_revision = change.revision;
             if let Some(visible_change) = self.filter.apply(change, self.epoch) {
-                self.last_delivered_version = Some(self.last_scanned_version());
+                self.last_delivered_version = Some(visible_change.revision);
                 return Ok(Some(visible_change.in_wall_time(|| machine.lag_ms())));
             }
         }
+        _ = self.poll_changed(None);
         Ok(None)
     }
 }

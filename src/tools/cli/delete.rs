@@ -93,7 +93,7 @@ impl OpenTarget {
             Self::Store(opened) => {
                 let after = after.map(|key| key.to_vec()).unwrap_or_default();
                 let query = ListQuery::new().prefix(prefix).after(after).limit(PAGE_ITEMS_MAX);
-                let page = opened.store.list(&query).await?;
+                let page = opened.store.list(&query.without_values()).await?;
                 let key = |key: &Key| Bytes::copy_from_slice(key.as_str().as_bytes());
                 let keys = page.items.iter().map(|entry| key(&entry.key)).collect();
                 Ok(Page { keys, has_more: page.has_more })

@@ -127,7 +127,7 @@ async fn count_kind(engine: &Plimsoll, kind: StoreKind) -> Result<BTreeMap<Strin
 
 async fn count_by_listing(engine: &Plimsoll, id: &str) -> Result<u64> {
     let (store, mut count) = (engine.store(id).await?, 0);
-    let mut query = ListQuery::new().limit(PAGE_ITEMS_MAX);
+    let mut query = ListQuery::new().limit(PAGE_ITEMS_MAX).without_values();
     loop {
         let page = store.list(&query).await.map_err(|error| error.context(id))?;
         count += page.items.len() as u64;

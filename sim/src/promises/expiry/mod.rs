@@ -117,6 +117,14 @@ impl ExpiryChecker {
                 has_expired_entry_of_older_term |= entry.write_term < conditions.term;
             }
 
+            // The history checks whether an increment has kept a deadline, or its lack of one, rightly.
+            let tracked = self.expiring_entries.get(&event.key).map(|entry| entry.deadline);
+            if applied.command.action.increment().is_some_and(|(_, it)| it.keeps_deadline)
+                && event.record.as_ref().is_some_and(|record| record.deadline == tracked)
+            {
+                continue;
+            }
+
             // A written entry must have the right deadline. Remember it for the checks above.
             exact_deadline::check_event(event, applied)?;
             self.track_deadline(event, applied, conditions);

@@ -56,7 +56,7 @@ impl ShapeChecker {
                 format!("switches the format, but {} runs the older release", MemberName(id))
             }
             _ if format > self.format => format!("needs the format {format} before the switch"),
-            _ if Some(&format) < kept => "has lost its shape or its deadline".into(),
+            _ if Some(&format) < kept => "has lost its shape, its deadline or its increment".into(),
             _ => return Ok(switch),
         };
         Err(KNOWN_FORMAT.broken(format!("the command at index {index} {problem}")))
@@ -98,6 +98,9 @@ pub(crate) fn check_switched(leader: &Node) -> Result<(), Violation> {
 
 /// Returns the newest format up to `most` that a part of the command needs.
 fn format_of(command: &Command, most: u8) -> u8 {
+    if most >= 4 && command.action.increment().is_some() {
+        return 4;
+    }
     let formats = command.action.writes().iter().map(|write| match write {
         Write::Put { ttl: Some(ttl), .. } if most >= 3 && ttl.deadline().is_some() => 3,
         Write::Put { value, .. } if most >= 2 && value.shape() != Shape::Implied => 2,

@@ -9,7 +9,7 @@
 
 use plimsoll::clock::UnixMillis;
 use plimsoll::entry::Ttl;
-use plimsoll::kv::{Action, NEWEST_FORMAT, Write};
+use plimsoll::kv::{Action, Increment, NEWEST_FORMAT, Write};
 use plimsoll::raft::{AppliedCommand, Envelope, Node, RaftId, Request};
 use plimsoll::value::{Encoded, Shape};
 
@@ -74,6 +74,13 @@ impl RaftPart<'_> {
     pub(super) fn add_shapes(&mut self, index: HostIndex, request: &mut Request) {
         let (Request::Write(command), true) = (request, self.run.plan.is_upgrade()) else { return };
         let host = &self.hosts[index];
+        // A client does this before it sends an increment to an older node.
+        if !host.raft.is_upgraded
+            && command.action.increment().is_some()
+            && let Action::Write { write: Write::Put { condition, .. }, .. } = &mut command.action
+        {
+            *condition = Increment::DECLINED;
+        }
         let writes = match &mut command.action {
             Action::Write { write, .. } if host.raft.is_upgraded => std::slice::from_mut(write),
             Action::Transact { writes, .. } if host.raft.is_upgraded => writes,

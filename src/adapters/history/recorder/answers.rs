@@ -84,6 +84,15 @@ pub fn from_reply(request: &Request, reply: &CommandResult) -> Option<CallResult
             let observation = Observation { value, version: *version, expires_at: *deadline };
             ReturnValue::entry(observation)
         }
+        (Request::Put(_), _)
+            if let Some((WriteResult::Put { version, deadline }, sum)) = reply.sum() =>
+        {
+            ReturnValue::entry(Observation {
+                value: Arc::new(sum.into()),
+                version,
+                expires_at: deadline,
+            })
+        }
         (Request::Delete(_), CommandResult::Written(WriteResult::Deleted(was_present))) => {
             ReturnValue::Present(*was_present)
         }

@@ -21,7 +21,7 @@ use crate::core::check::history::{
     Call, CallResult, CommandId, Delivery, History, LogPosition, Maintenance, MaintenanceKind,
     Request,
 };
-use crate::core::kv::{Action, SessionStamp, Write};
+use crate::core::kv::{Action, Increment, SessionStamp, Write};
 use crate::core::raft::AppliedCommand;
 use crate::core::types::entry::{Operation, PutOptions};
 use crate::core::types::keyspace::Keyspace;
@@ -64,6 +64,8 @@ struct RecordedWrite {
 struct Executed {
     log_position: LogPosition,
     has_changed: bool,
+    /// True if the command has the form in which older nodes reject an increment.
+    is_declined: bool,
 }
 
 /// Whether an applied command is the first or a repeated execution of a client's write.
@@ -152,7 +154,8 @@ impl Recorder {
         }
 
         let has_changed = applied.outcome.change.is_some();
-        let executed = Executed { log_position, has_changed };
+        let is_declined = matches!(applied.command.action.writes(), [it] if it.condition() == Increment::DECLINED);
+        let executed = Executed { log_position, has_changed, is_declined };
         let id = command_id(stamp);
         if self.reported_writes.contains_key(&id) {
             return self.record_execution(id, executed);
@@ -169,7 +172,7 @@ impl Recorder {
 
     /// Records that the store executed a write that a client has reported.
     fn record_execution(&mut self, id: CommandId, executed: Executed) -> Execution {
-        let Executed { log_position, has_changed } = executed;
+        let Executed { log_position, has_changed, is_declined } = executed;
         let write = self.reported_writes.get_mut(&id).expect("the client has reported this write");
 
         // A retried write must not change the store again. If it did, record this for the checker.
@@ -181,8 +184,14 @@ impl Recorder {
         }
 
         write.is_executed = true;
-        let call = write.call;
-        self.history.calls[call as usize].label = Some(log_position);
+        let call = &mut self.history.calls[write.call as usize];
+        call.label = Some(log_position);
+        if is_declined
+            && call.request.increment().is_some()
+            && let Request::Put(put) = &mut call.request
+        {
+            put.condition = Increment::DECLINED;
+        }
         Execution::First
     }
 

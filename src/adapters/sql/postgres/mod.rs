@@ -376,8 +376,7 @@ impl PostgresTable {
         let Some(range) = KeyRange::for_query(query) else {
             return Ok(Read::default());
         };
-        let build_query =
-            |table: &TableInfo| Ok(rows::list(table, &range, query.items_max(), rights, time));
+        let build_query = |table: &TableInfo| Ok(rows::list(table, &range, query, rights, time));
         let (table, answer) = self.run_query(build_query).await?;
         rows::to_page(&table, query, &answer.rows)
     }

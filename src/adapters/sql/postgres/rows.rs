@@ -32,21 +32,22 @@ pub(super) fn to_entry(
     rows.first().map(|row| entry_at(table, key.clone(), row, 0)).transpose()
 }
 
-/// Creates the query for a page of at most `limit` entries that the caller may read.
+/// Creates the query for a page of the entries that the caller may read.
 pub(super) fn list(
     table: &TableInfo,
     range: &KeyRange,
-    limit: usize,
+    query: &ListQuery,
     rights: &Rights,
     time: Option<UnixMillis>,
 ) -> Query {
     // One additional row shows whether there are more entries.
-    let rows_max = limit + 1;
+    let rows_max = query.items_max() + 1;
+    let variant = usize::from(query.omits_values);
     // PostgreSQL does not know the caller's rights. A `Scan` filters the keys before it reads the rows.
     if rights.are_restricted() {
         return Query::scan(Scan {
             list_keys_sql: table.statements.list_keys.for_range(range),
-            read_entries_sql: Arc::clone(&table.statements.entries_by_keys),
+            read_entries_sql: Arc::clone(&table.statements.entries_by_keys[variant]),
             clock: table.clock.at(time),
             range: range.clone(),
             rows_max,
@@ -64,7 +65,7 @@ pub(super) fn list(
     if let Some(end) = &range.end {
         parameters.push(Box::new(end.clone()));
     }
-    Query::read(table.statements.list_entries.for_range(range), parameters)
+    Query::read(table.statements.list_entries[variant].for_range(range), parameters)
 }
 
 /// Builds a page from the rows of a listing.

@@ -59,13 +59,14 @@ pub(super) struct Statements {
     ///
     /// Parameters: current time, start, maximum number of rows, maximum payload bytes, end.
     /// Columns: key, those of `entry`, and the number of rows found before the limit on bytes was applied.
-    pub(super) list_entries: RangeStatement,
+    /// The second variant returns `true` in place of each payload, as does that of `entries_by_keys`.
+    pub(super) list_entries: [RangeStatement; 2],
     /// SQL that lists the keys of a range in order.
     /// Parameters: current time, start, maximum number of rows, end.
     pub(super) list_keys: RangeStatement,
     /// SQL that reads the entries of given keys, with the same columns as `list_entries`.
     /// Parameters: current time, array of keys, maximum number of rows, maximum payload bytes.
-    pub(super) entries_by_keys: Arc<str>,
+    pub(super) entries_by_keys: [Arc<str>; 2],
 }
 
 /// SQL of a statement over a key range, in one variant with an end parameter and one without.
@@ -123,8 +124,13 @@ impl Statements {
             )
         };
 
-        let entries_where =
-            |condition: &str| select_entries(names, payload_type, &version, condition);
+        let omitted = if payload_type == PayloadType::Bytes {
+            "CAST('true' AS bytea)"
+        } else {
+            "CAST('true' AS text)"
+        };
+        let entries_where = [read_payload.as_str(), omitted]
+            .map(|payload| |condition: &str| select_entries(names, payload, &version, condition));
         let keys_where = |condition: &str| select_keys(names, condition);
         Self {
             entry: format!("SELECT {payload_if_small}, {size}, {expire}, {version} {live_row}")
@@ -134,9 +140,10 @@ impl Statements {
                 .into(),
             upsert_ttl: format!("{} RETURNING {expire}, {SHOW_WARNINGS}", upsert(&deadline)).into(),
             delete: format!("DELETE {live_row} RETURNING {SHOW_WARNINGS}").into(),
-            list_entries: RangeStatement::new(names, "$5", entries_where),
+            list_entries: entries_where.map(|select| RangeStatement::new(names, "$5", select)),
             list_keys: RangeStatement::new(names, "$4", keys_where),
-            entries_by_keys: entries_where(&format!("{key} = ANY (CAST($2 AS text[]))")).into(),
+            entries_by_keys: entries_where
+                .map(|select| select(&format!("{key} = ANY (CAST($2 AS text[]))")).into()),
         }
     }
 }
@@ -181,15 +188,9 @@ pub(super) fn select_now() -> String {
 }
 
 /// Returns the SQL that lists entries up to a maximum number of rows and of payload bytes.
-fn select_entries(
-    names: &TableNames,
-    payload_type: PayloadType,
-    version: &str,
-    condition: &str,
-) -> String {
+fn select_entries(names: &TableNames, payload: &str, version: &str, condition: &str) -> String {
     let TableNames { table, key, expire, .. } = names;
-    let payload = payload_type.read_sql(names);
-    let size = payload_type.size_sql(names);
+    let size = format!("octet_length({payload})");
     let is_listed = is_listed(names, condition);
 
     // Select the first $3 rows in key order.

@@ -72,7 +72,12 @@ pub(super) fn list(
     // SQLite sorts every text before every BLOB, so an empty BLOB is above all keys.
     let end = range.end.map_or(SqlValue::Blob(Vec::new()), SqlValue::Text);
     let mut statement = connection.prepare_cached(&table.statements.list)?;
-    let mut rows = statement.query((table.clock.at(time).time_override_ms(), start, end))?;
+    let mut rows = statement.query((
+        table.clock.at(time).time_override_ms(),
+        start,
+        end,
+        query.omits_values,
+    ))?;
     let (mut bytes, mut room) = (0, PageRoom::of(query));
     while let Some(row) = rows.next()? {
         let key = to_key(table, row.get_ref(0)?).filter(|key| rights.may_read(key.as_str()));

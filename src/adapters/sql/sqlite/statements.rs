@@ -51,7 +51,7 @@ pub(super) struct Statements {
     /// SQL that deletes expired rows. Parameters: current time, maximum number of rows.
     pub(super) delete_expired: String,
     /// SQL that lists the entries of a range in key order. The range contains its start, but not its end.
-    /// Parameters: current time, start, end. Columns: key, and those of `entry`.
+    /// Parameters: current time, start, end, whether to omit the payloads. Columns: key, and those of `entry`.
     pub(super) list: String,
     /// SQL of the writes to a table with versions.
     pub(super) transaction: Option<TransactionStatements>,
@@ -129,7 +129,7 @@ impl Statements {
                  WHERE {is_expired} AND {key} IS NOT NULL LIMIT ?2)"
             ),
             list: format!(
-                "SELECT {key}, {payload}, {expire}, {version} FROM {table} \
+                "SELECT {key}, CASE WHEN ?4 THEN 'true' ELSE {payload} END, {expire}, {version} FROM {table} \
                  WHERE {key} >= ?2 {BYTEWISE} AND {key} < ?3 {BYTEWISE} AND {is_listed} \
                  ORDER BY {key} {BYTEWISE}"
             ),

@@ -7,6 +7,7 @@
     allow(dead_code, unused_imports, reason = "only an engine listens")
 )]
 
+mod blocking;
 #[cfg(all(windows, not(madsim)))]
 #[path = "windows.rs"]
 mod system;
@@ -18,8 +19,9 @@ use tokio::io::split;
 use tokio::net::TcpStream;
 
 use super::{Connection, Greeting, Secret, TransportError, handshake};
-use crate::adapters::fork::AsRawFd as _;
+use crate::adapters::fork::{AsRawFd as _, Marked};
 use crate::core::kv::NEWEST_FORMAT;
+use blocking::BlockingStream;
 
 pub(crate) use system::{Listener, is_listening};
 
@@ -65,6 +67,28 @@ pub(crate) async fn connect(
         Err(TransportError::Version { peer }) if peer < NEWEST_FORMAT => connect_in(peer).await,
         result => result,
     }
+}
+
+pub(crate) type BlockingConnection = Connection<BlockingStream, BlockingStream>;
+
+/// Opens a connection on which each call blocks the thread, for at most `timeout`. Only Unix has them.
+pub(crate) async fn connect_blocking(
+    socket: &Path,
+    format: u8,
+    greeting: &Greeting,
+    timeout: Duration,
+) -> Option<BlockingConnection> {
+    #[cfg(all(unix, not(madsim)))]
+    let dial = |path| system::connect(path).map(std::net::TcpStream::from);
+    #[cfg(not(all(unix, not(madsim))))]
+    let dial = |_| Err::<std::net::TcpStream, _>(std::io::ErrorKind::Unsupported.into());
+    let stream = Marked::open(|| dial(socket)).ok()?;
+    stream.set_nonblocking(false).ok()?;
+    stream.set_read_timeout(Some(timeout)).and(stream.set_write_timeout(Some(timeout))).ok()?;
+    let stream = BlockingStream(stream.into());
+    handshake::initiate_for_format(format, stream.clone(), stream, &SECRET, greeting, timeout)
+        .await
+        .ok()
 }
 
 pub(crate) async fn accept(
@@ -168,7 +192,7 @@ mod system {
     }
 
     /// Connects at once, or fails with `WouldBlock` if too many connections wait.
-    fn connect(path: &Path) -> io::Result<Socket> {
+    pub(super) fn connect(path: &Path) -> io::Result<Socket> {
         let socket = new_socket()?;
         with_address(path, |address| socket.connect(address))?;
         Ok(socket)

@@ -45,6 +45,10 @@ impl fmt::Display for Request {
             Self::Get(key) => write!(f, "get {key:?}"),
             Self::Entry(key) => write!(f, "entry {key:?}"),
             Self::Has(key) => write!(f, "has {key:?}"),
+            Self::Put(_) if let Some((key, increment)) = self.increment() => {
+                let kept = if increment.keeps_deadline { ", keeping its deadline" } else { "" };
+                write!(f, "add {} to {key:?}{}{kept}", increment.by, ttl_suffix(increment.ttl))
+            }
             Self::Put(put) => {
                 let PutRequest { key, value, ttl, condition } = put.as_ref();
                 write!(

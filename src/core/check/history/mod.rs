@@ -33,6 +33,7 @@ use crate::core::types::entry::{
     Change, Condition, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Ttl, Version,
 };
 use crate::core::types::error::ErrorKind;
+use crate::core::types::increment::Increment;
 use crate::core::types::keyspace::Keyspace;
 use crate::core::types::value::Value;
 
@@ -218,6 +219,13 @@ impl Request {
     #[must_use]
     pub fn transact(operations: Vec<Operation>) -> Self {
         Self::Transact(operations.into())
+    }
+
+    /// Returns the key and the increment, if this request is one.
+    pub(crate) fn increment(&self) -> Option<(&Key, Increment)> {
+        let Self::Put(put) = self else { return None };
+        let options = PutOptions { ttl: put.ttl, condition: put.condition };
+        Some((&put.key, Increment::of_put(options, || &*put.value)?))
     }
 
     /// Returns true for a put, a delete or a transaction.

@@ -10,7 +10,8 @@
 //! - An entry with a time to live may expire at any time after its write.
 //! - A rejection may omit the current version, or the number of the failed operation.
 //!
-//! The search does not check labels, expiry times, upkeep or watch deliveries.
+//! The search does not check labels, expiry times, upkeep or watch deliveries. It leaves a history with
+//! increments undecided: only Plimsoll's simulators record those, and they have log positions.
 //!
 //! `names` numbers the keys, values and versions, and `steps` translates each call into conditions
 //! and changes. `groups` separates the calls that share no keys. `walk` orders each group, with the
@@ -149,6 +150,10 @@ pub(crate) fn search(
     limits: Limits,
     violations_max: usize,
 ) -> Findings {
+    if let Some((key, _)) = history.calls.iter().find_map(|call| call.request.increment()) {
+        let undecided = vec![format!("the increments of {key:?} need log positions")];
+        return Findings { undecided, ..Findings::default() };
+    }
     let mut names = Names::new(history, recorded);
     let (actions, impossible) = steps::translate(history, &mut names);
     let mut findings = Findings::default();

@@ -6,9 +6,10 @@ use super::types::{FullKey, Rejection};
 use super::{Spec, encoded_bytes};
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{
-    Condition, Entry, Operation, OperationResult, PutOptions, Version,
+    Condition, Entry, Operation, OperationResult, PutOptions, Ttl, Version,
 };
 use crate::core::types::error::ErrorKind;
+use crate::core::types::increment::Increment;
 use crate::core::types::keyspace::Keyspace;
 use crate::core::types::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::core::types::value::Value;
@@ -40,6 +41,29 @@ impl Spec {
             OperationResult::Put(entry) => Ok(entry),
             other => unreachable!("a put returns an entry, not {other:?}"),
         }
+    }
+
+    /// Adds to the integer of a key, and returns the new entry. An absent key counts as 0.
+    ///
+    /// # Errors
+    /// `ALREADY_EXISTS` if the value is no integer or would overflow; `UNAVAILABLE` if the store is full.
+    #[doc(hidden)]
+    pub fn increment(
+        &mut self,
+        now: UnixMillis,
+        full_key: &FullKey,
+        Increment { by, mut ttl, keeps_deadline }: Increment,
+    ) -> Result<Entry, Rejection> {
+        let (now, mut sum) = (self.advance_time(now), by);
+        if let Some(Entry { value, version, expires_at, .. }) = self.entry(now, full_key) {
+            let rejection =
+                Rejection { current: Some(version), ..Rejection::new(ErrorKind::AlreadyExists) };
+            sum = value.as_integer().and_then(|count| count.checked_add(by)).ok_or(rejection)?;
+            if keeps_deadline {
+                ttl = expires_at.map(|deadline| Ttl::until(deadline, now));
+            }
+        }
+        self.put(now, full_key, sum.into(), PutOptions { ttl, condition: Condition::None })
     }
 
     /// Deletes a key, and returns whether it existed.

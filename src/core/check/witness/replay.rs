@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use super::results::{
-    ExpectedResult, Mismatch, StoredEntry, check_page_end, describe_key_state, entry_matches,
-    has_wrong_result_count, observation_matches, result_matches,
+    Content, ExpectedResult, Mismatch, StoredEntry, check_page_end, describe_key_state,
+    entry_matches, has_wrong_result_count, observation_matches, result_matches,
 };
 use crate::core::check::deliveries::CreatedRevision;
 use crate::core::check::history::{
@@ -24,6 +24,7 @@ use crate::core::check::spec::{Rejection, Revision, encoded_bytes};
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Condition, Entry, Event, EventKind, Key, ListQuery, Version};
 use crate::core::types::error::ErrorKind;
+use crate::core::types::increment::Increment;
 use crate::core::types::keyspace::Keyspace;
 use crate::core::types::limits::{PAGE_BYTES_MAX, REMOVALS_MAX, limit};
 
@@ -80,7 +81,7 @@ impl<'a> Change<'a> {
     fn to_event(&self) -> Event {
         let entry = self.written.map(|written| Entry {
             key: written.key.clone(),
-            value: written.value.clone(),
+            value: written.value().into_owned(),
             version: written.version,
             expires_at: written.deadline,
         });
@@ -135,6 +136,9 @@ impl<'a> Replay<'a> {
             Request::Get(key) | Request::Entry(key) => self.check_get(call, key),
             Request::Has(key) => self.check_has(call, key),
             Request::List(query) => self.check_list(call, query),
+            Request::Put(_) if let Some((key, increment)) = call.request.increment() => {
+                self.replay_increment(step, call, key, increment)
+            }
             Request::Put(_) | Request::Delete(_) | Request::Transact(_) => {
                 self.replay_write(step, call)
             }
@@ -236,7 +240,7 @@ impl<'a> Replay<'a> {
                 ));
             }
 
-            page_bytes += stored.key.as_str().len() + encoded_bytes(stored.value);
+            page_bytes += stored.key.as_str().len() + encoded_bytes(&stored.value());
         }
 
         // The returned page must end after the same key.
@@ -285,6 +289,37 @@ impl<'a> Replay<'a> {
             return Err(self.unexpected_failure_mismatch(call, rejection));
         }
         self.execute(step, call)
+    }
+
+    fn replay_increment(
+        &mut self,
+        written_by: Step,
+        call: &'a Call,
+        key: &'a Key,
+        increment: Increment,
+    ) -> Result<(), Mismatch> {
+        let counter = self.live_entry(&call.keyspace, key);
+        let count = counter.map_or(Some(0), |counter| counter.value().as_integer());
+        let Some(content) = count.and_then(|it| it.checked_add(increment.by)).map(Content::Sum)
+        else {
+            let (kind, current) = (ErrorKind::AlreadyExists, counter.map(|it| it.version));
+            return self.check_failure(call, key, &Rejection { kind, current, index: None });
+        };
+        let deadline = match counter {
+            Some(counter) if increment.keeps_deadline => counter.deadline,
+            _ => increment.ttl.map(|it| self.time.after(it.ms_from(self.time))),
+        };
+        let sum = StoredEntry { key, content, version: self.next_version(), deadline, written_by };
+        if !result_matches(call, 0, ExpectedResult::Put(sum)) {
+            return Err(self.key_state_mismatch(call, key, counter, call.created_version()));
+        }
+        self.put(&call.keyspace, sum);
+        self.add_revision(written_by);
+        Ok(())
+    }
+
+    const fn next_version(&self) -> Version {
+        Version::Numbered { epoch: self.current_epoch(), revision: self.revision + 1 }
     }
 
     /// Finds the first condition of a write that fails. Returns its key and the error that the
@@ -340,8 +375,7 @@ impl<'a> Replay<'a> {
         }
 
         // All entries of one write get the same version.
-        let version =
-            Version::Numbered { epoch: self.current_epoch(), revision: self.revision + 1 };
+        let version = self.next_version();
         for (index, operation) in operations_of(&call.request).enumerate() {
             let Executed { expected, old_entry } =
                 self.execute_operation(step, &call.keyspace, operation, version);
@@ -385,7 +419,8 @@ impl<'a> Replay<'a> {
             }
             Effect::Put { value, ttl } => {
                 let deadline = ttl.map(|ttl| self.time.after(ttl.ms_from(self.time)));
-                let entry = StoredEntry { key, value, version, deadline, written_by: step };
+                let content = Content::Written(value);
+                let entry = StoredEntry { key, content, version, deadline, written_by: step };
                 let old_entry = self.put(keyspace, entry);
                 Executed { expected: ExpectedResult::Put(entry), old_entry }
             }

@@ -2,6 +2,8 @@
 //!
 //! `replay` is built on this module, and stores its entries as [`StoredEntry`].
 
+use std::borrow::Cow;
+
 use crate::core::check::history::{
     Call, CallResult, Observation, Request, ReturnValue, ShortVersion, Step, is_same_value,
 };
@@ -13,7 +15,7 @@ use crate::core::types::value::Value;
 #[derive(Clone, Copy)]
 pub(super) struct StoredEntry<'a> {
     pub key: &'a Key,
-    pub value: &'a Value,
+    pub content: Content<'a>,
     pub version: Version,
     /// Time from which the entry counts as absent. None if it never expires.
     pub deadline: Option<UnixMillis>,
@@ -21,7 +23,21 @@ pub(super) struct StoredEntry<'a> {
     pub written_by: Step,
 }
 
+#[derive(Clone, Copy)]
+pub(super) enum Content<'a> {
+    Written(&'a Value),
+    /// The result of an increment, which the history may lack.
+    Sum(i64),
+}
+
 impl StoredEntry<'_> {
+    pub fn value(&self) -> Cow<'_, Value> {
+        match self.content {
+            Content::Written(value) => Cow::Borrowed(value),
+            Content::Sum(sum) => Cow::Owned(sum.into()),
+        }
+    }
+
     /// Returns true if the entry has not expired at `now`.
     pub fn is_live(&self, now: UnixMillis) -> bool {
         self.deadline.is_none_or(|deadline| now < deadline)
@@ -124,7 +140,7 @@ pub(super) fn check_page_end(
 pub(super) fn observation_matches(returned: &Observation, stored: StoredEntry<'_>) -> bool {
     returned.version == stored.version
         && returned.expires_at == stored.deadline
-        && is_same_value(&returned.value, stored.value)
+        && is_same_value(&returned.value, &stored.value())
 }
 
 /// Returns true if an entry in the result of a list or transaction equals a stored entry.
@@ -132,14 +148,14 @@ pub(super) fn entry_matches(entry: &Entry, stored: StoredEntry<'_>) -> bool {
     entry.key == *stored.key
         && entry.version == stored.version
         && entry.expires_at == stored.deadline
-        && is_same_value(&entry.value, stored.value)
+        && is_same_value(&entry.value, &stored.value())
 }
 
 /// Describes the state of a key, for example `at v3 with the value 7`, or `absent`.
 pub(super) fn describe_key_state(stored: Option<StoredEntry<'_>>) -> String {
     match stored {
         Some(stored) => {
-            format!("at {} with the value {:?}", ShortVersion(stored.version), stored.value)
+            format!("at {} with the value {:?}", ShortVersion(stored.version), stored.value())
         }
         None => "absent".to_owned(),
     }

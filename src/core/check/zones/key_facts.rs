@@ -324,6 +324,9 @@ impl<'a> KeyFacts<'a> {
             let started_in_time = self.call(put.call).called_at <= first_observer_end;
             // If no call returned the value of the version, any put is compatible.
             let is_entry_compatible = version.entry.is_none_or(|entry| {
+                if self.call(put.call).request.increment().is_some() {
+                    return entry.value.as_integer().is_some();
+                }
                 entry.value == put.value && entry.deadline.is_some() == put.has_ttl
             });
             if started_in_time && is_entry_compatible {

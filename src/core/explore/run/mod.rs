@@ -57,7 +57,7 @@ pub struct Run {
     /// Differs from that of each earlier run.
     pub number: u64,
     pub stores: Stores,
-    pub(super) rules: Rules,
+    pub rules: Rules,
     /// True if the engine handles each error of the next call, so that its kind makes no difference.
     pub is_next_call_retried: bool,
     probe: Option<Probe>,

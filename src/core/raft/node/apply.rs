@@ -56,9 +56,9 @@ impl Node {
         let outcome = self.machine.apply(index, timestamp, &command);
         let log_time = self.machine.log_time();
 
-        // `Advance` only updates the state machine's time. The leader proposes one at a time.
+        self.snapshots.unsaved_events += outcome.change.as_ref().map_or(1, |it| it.events.len());
         if command.action == Action::Advance {
-            self.clear_pending_time_update(term);
+            self.clear_pending_time_update(term, &outcome.reply);
         }
 
         // The origin identifies the client request, if any, that the command came from.

@@ -17,7 +17,9 @@ use bytes::Bytes;
 
 use super::Node;
 use super::writes::EncodedCommand;
-use crate::core::kv::{DEADLINES_FORMAT, FIRST_FORMAT, LogEntry, SHAPES_FORMAT, encode_command};
+use crate::core::kv::{
+    DEADLINES_FORMAT, FIRST_FORMAT, INCREMENTS_FORMAT, LogEntry, SHAPES_FORMAT, encode_command,
+};
 use crate::core::raft::message::ForwardRejection;
 use crate::core::raft::{Now, RaftId};
 use crate::core::types::limits::RAFT_MEMBERS_MAX;
@@ -86,6 +88,14 @@ impl Node {
         command: &EncodedCommand,
         now: Now,
     ) -> Result<Bytes, ForwardRejection> {
+        // A switch only part of the way would not help an increment.
+        if command.format == INCREMENTS_FORMAT
+            && self.known_formats.contains_key(&self.id)
+            && self.leadership.is_some_and(|it| it.format < command.format)
+            && self.common_format() < command.format
+        {
+            return Ok(self.in_format(command, self.machine.format()));
+        }
         self.propose_switch_if_due(command.format.max(SHAPES_FORMAT), now);
         let format = self.leadership.map_or(command.format, |leadership| leadership.format);
         let expects_shapes = || {

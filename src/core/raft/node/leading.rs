@@ -9,6 +9,10 @@
 //! other commands, the leader therefore proposes a *time update*: a command that writes nothing.
 //! It also does so after an idle period, because a next leader that cannot determine the time
 //! continues from the last timestamp. If that timestamp were old, keys would expire too late.
+//!
+//! One update removes a limited number of keys. If that leaves some, the next *round* of updates
+//! follows at once. A round can remove more keys than were put during the last one, so no rate of
+//! writes outruns the removals.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +21,9 @@ use raft::eraftpb::{Entry, EntryType};
 use super::Node;
 use super::apply::encode_origin;
 use super::writes::{EncodedCommand, ProposedEntry};
-use crate::core::kv::{Action, Command, LogEntry, SHAPES_FORMAT, Write, encode_command};
+use crate::core::kv::{
+    Action, Command, CommandResult, LogEntry, SHAPES_FORMAT, Write, encode_command,
+};
 use crate::core::raft::log_time::LeaderClock;
 use crate::core::raft::message::ForwardRejection;
 use crate::core::raft::request::{Failure, FailureReason, RequestId, RequestOrigin, Success};
@@ -25,7 +31,7 @@ use crate::core::raft::{Now, RaftId};
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::limits::{
     RAFT_INFLIGHT_MESSAGES_MAX, RAFT_MESSAGE_BYTES_MAX, RAFT_STAMP_PERIOD_MS,
-    RAFT_UNCOMMITTED_BYTES_MAX, crossed, limit, reaches,
+    RAFT_UNCOMMITTED_BYTES_MAX, REMOVALS_MAX, crossed, limit, reaches,
 };
 
 /// State of a node while it is the leader.
@@ -47,11 +53,12 @@ pub(super) struct Leadership {
     had_agreed_time: bool,
     /// Monotonic time at which the leader last proposed a command, in milliseconds.
     last_proposal_ms: u64,
-    /// True while the leader waits for its last time update to be applied.
-    ///
-    /// A time update is a command that only advances the state machine's clock, so that keys
-    /// expire.
-    is_time_update_pending: bool,
+    /// Number of this leader's time updates that are not applied yet.
+    pending_time_updates: usize,
+    /// True if the last time update has removed as many keys as it could.
+    has_expiry_backlog: bool,
+    /// Number of proposed puts with a time to live since the last round of time updates began.
+    pub expiring_puts: usize,
     /// Monotonic time in milliseconds at which the leader last tried to hand over leadership
     /// because its wall clock was wrong.
     last_transfer_ms: Option<u64>,
@@ -96,10 +103,14 @@ impl Node {
             awake_at: clock.timestamp(now),
             had_agreed_time: clocks.agreed_time().is_some(),
             last_proposal_ms: now.monotonic_ms,
-            is_time_update_pending: false,
+            pending_time_updates: 0,
+            has_expiry_backlog: false,
+            expiring_puts: 0,
             last_transfer_ms: None,
             format: self.format_of_log(),
         });
+        let inherited_bytes = self.unapplied_actions().map(|action| action.put_bytes()).sum();
+        self.quota.record_proposal(first_index_of_term, inherited_bytes);
     }
 
     /// Returns the latest timestamp of any command that this node has logged or applied.
@@ -109,21 +120,36 @@ impl Node {
         last_logged.max(last_applied)
     }
 
-    /// Returns the newest lag in the log. A leader's unapplied entries are about to commit.
+    /// Returns the newest lag in the log.
     fn last_lag_ms(&self) -> i64 {
+        self.unapplied_actions()
+            .find_map(|action| action.recorded_lag_ms())
+            .unwrap_or_else(|| self.machine.lag_ms())
+    }
+
+    /// Returns the actions that a new leader is about to commit, the newest first.
+    fn unapplied_actions(&self) -> impl Iterator<Item = Action> {
         let unapplied = (self.applied_index + 1..=self.last_log_index()).rev();
         let unstable = self.raw_node.raft.raft_log.unstable();
-        let entry_at = |index: u64| match index.checked_sub(unstable.offset) {
+        let entry_at = move |index: u64| match index.checked_sub(unstable.offset) {
             Some(position) => unstable.entries.get(position as usize),
             None => self.log().entry(index),
         };
         unapplied
             .filter_map(entry_at)
             .filter(|entry| entry.entry_type == EntryType::EntryNormal)
-            .find_map(|entry| {
-                LogEntry::decode(entry.data.clone()).ok()?.command.action.recorded_lag_ms()
-            })
-            .unwrap_or_else(|| self.machine.lag_ms())
+            .filter_map(|entry| Some(LogEntry::decode(entry.data.clone()).ok()?.command.action))
+    }
+
+    /// Returns true if the data may soon shrink by this many bytes, without any further request.
+    pub(super) fn expects_room(&self, bytes: u64, now: Now) -> bool {
+        let time = match self.leadership {
+            // The entries of earlier terms may delete or replace data.
+            Some(leadership) if self.applied_index < leadership.first_index_of_term => return true,
+            Some(leadership) => leadership.timestamp(now),
+            None => UnixMillis(now.wall.0.saturating_sub_signed(self.machine.lag_ms())),
+        };
+        self.machine.may_free(bytes, time)
     }
 
     /// On the leader, appends the lag if it has changed. Fails if the log accepts no entry now.
@@ -310,14 +336,27 @@ impl Node {
         // Only the leader proposes time updates: empty commands whose timestamp makes keys expire.
         let Some(leadership) = self.leadership else { return };
         let Some(next_expiry) = self.machine.next_deadline() else { return };
-        if leadership.is_time_update_pending {
+        if leadership.pending_time_updates > 0 {
             return;
         }
 
         // An update is due if a key has expired, or if the log's newest timestamp is getting old.
         let has_expired_key = next_expiry <= leadership.timestamp(now);
         if has_expired_key || leadership.has_been_idle_too_long(now) {
-            self.propose_time_update(now);
+            let most = leadership.expiring_puts + limit!(REMOVALS_MAX);
+            let due = self.machine.count_expired(leadership.timestamp(now), most);
+            for _ in 0..due.div_ceil(limit!(REMOVALS_MAX)).max(1) {
+                self.propose_time_update(now);
+            }
+        }
+    }
+
+    /// On the leader, starts the next round of time updates if the last one has left expired keys.
+    pub(super) fn continue_expiry(&mut self, now: Now) {
+        if let Some(leadership) = &mut self.leadership
+            && std::mem::take(&mut leadership.has_expiry_backlog)
+        {
+            self.propose_time_update_if_due(now);
         }
     }
 
@@ -329,19 +368,18 @@ impl Node {
 
         // If the proposal has failed, no update is pending, and the next tick tries again.
         if let Some(leadership) = &mut self.leadership {
-            leadership.is_time_update_pending = is_proposed;
+            leadership.pending_time_updates += usize::from(is_proposed);
+            leadership.expiring_puts = 0;
         }
     }
 
-    /// Records that the leader's pending time update was applied.
-    ///
-    /// A time update is a command that only advances the state machine's clock. The leader proposes
-    /// only one at a time.
-    pub(super) fn clear_pending_time_update(&mut self, term: u64) {
+    /// Records that a time update was applied.
+    pub(super) fn clear_pending_time_update(&mut self, term: u64, reply: &CommandResult) {
         if let Some(leadership) = &mut self.leadership
             && leadership.term == term
         {
-            leadership.is_time_update_pending = false;
+            leadership.pending_time_updates = leadership.pending_time_updates.saturating_sub(1);
+            leadership.has_expiry_backlog = *reply == CommandResult::Advanced(limit!(REMOVALS_MAX));
         }
     }
 
@@ -425,3 +463,6 @@ impl Node {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

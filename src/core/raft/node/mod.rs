@@ -482,6 +482,7 @@ impl Node {
         loop {
             self.react_to_term_role_or_leader_change(now);
             self.ask_leader_to_confirm_reads(now);
+            self.continue_expiry(now);
             if std::mem::take(&mut self.unsent_bytes) > 0 && self.is_leader() {
                 self.raw_node.raft.bcast_append();
             }

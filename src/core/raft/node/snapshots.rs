@@ -21,6 +21,10 @@ const STAGGER_GROUPS: u64 = 4;
 /// Size from which saving a snapshot costs a noticeable part of the time of the writes, in bytes.
 const LARGE_SNAPSHOT_BYTES: u64 = 2 << 20;
 
+/// Number of changed keys that a start may always have to replay. Each takes several times as long
+/// as an entry of a snapshot.
+const REPLAYED_EVENTS: u64 = 250_000;
+
 /// Size of the newest log entries that stay in memory even if every member has them, in bytes.
 ///
 /// If this node becomes the leader, a follower that lags further needs a snapshot.
@@ -93,6 +97,8 @@ pub(super) struct Snapshots {
     newest_size: u64,
     /// Size of the entries that have left the memory since the last snapshot began, in bytes.
     trimmed_bytes: usize,
+    /// Number of changes of keys since then. A command without any counts as one.
+    pub unsaved_events: usize,
     /// Job to encode and save a snapshot, until the caller fetches it with [`Node::poll_snapshot`].
     job_to_poll: Option<SnapshotJob>,
     /// Snapshot that is being saved to disk, or None.
@@ -111,6 +117,7 @@ impl Snapshots {
             newest_index,
             newest_size,
             trimmed_bytes: 0,
+            unsaved_events: 0,
             job_to_poll: None,
             save_in_progress: None,
         }
@@ -204,6 +211,7 @@ impl Node {
 
         // The save counts as in progress from now until our caller reports that it is done.
         self.snapshots.trimmed_bytes = 0;
+        self.snapshots.unsaved_events = 0;
         let configuration = state.configuration.clone();
         self.snapshots.save_in_progress = Some(SaveInProgress { configuration });
 
@@ -248,12 +256,19 @@ impl Node {
             new_entry_count >= self.options.snapshot_threshold && log_bytes >= min_log_bytes;
 
         // If the log is too large, a single new entry is enough.
-        let max_log_bytes = self.with_jitter(self.options.log_bytes_max as u64);
+        let proportional_bytes = match size {
+            ..LARGE_SNAPSHOT_BYTES => 0,
+            _ => size.min(self.quota.spare_log_bytes(self.usage())),
+        };
+        let max_log_bytes =
+            self.with_jitter(proportional_bytes.max(self.options.log_bytes_max as u64));
         let is_log_too_large =
             crossed!(RAFT_LOG_BYTES_MAX, new_entry_count > 0 && log_bytes > max_log_bytes);
         let needs_room =
             log_bytes > self.quota.log_bytes_max() || self.quota.needs_snapshot(self.usage());
-        let is_due = is_worth_its_cost || is_log_too_large;
+        let max_events = self.with_jitter((self.usage().entry_count / 3).max(REPLAYED_EVENTS));
+        let slows_start = new_entry_count > 0 && self.snapshots.unsaved_events as u64 > max_events;
+        let is_due = is_worth_its_cost || is_log_too_large || slows_start;
         (is_due || needs_room && new_entry_count > 0)
             && self.quota.has_room_for_snapshot(self.usage())
     }
@@ -270,7 +285,7 @@ impl Node {
         }
     }
 
-    /// Lowers a snapshot threshold (a log size in bytes) by up to a quarter.
+    /// Lowers a snapshot threshold by up to a quarter.
     ///
     /// The amount depends on the node's id, so that the members do not all take their snapshots at
     /// the same time.

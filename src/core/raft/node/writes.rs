@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::Node;
-use crate::core::kv::{Command, DEADLINES_FORMAT, decode_command};
+use crate::core::kv::{Command, DEADLINES_FORMAT, Write, decode_command};
 use crate::core::raft::Now;
 use crate::core::raft::message::{Body, ForwardRejection};
 use crate::core::raft::request::{Failure, FailureReason, MemberChange, RequestId, RequestOrigin};
@@ -80,6 +80,8 @@ pub(super) struct EncodedCommand {
     pub format: u8,
     /// Most bytes by which the command lets the data grow.
     put_bytes: u64,
+    /// Number of its puts that have a time to live.
+    expiring_puts: usize,
 }
 
 impl Proposal {
@@ -90,7 +92,10 @@ impl Proposal {
 
 impl EncodedCommand {
     pub fn new(command: &Command, bytes: Bytes) -> Self {
-        Self { bytes, format: command.action.format(), put_bytes: command.action.put_bytes() }
+        let action = &command.action;
+        let expires = |write: &&Write| matches!(write, Write::Put { ttl: Some(_), .. });
+        let expiring_puts = action.writes().iter().filter(expires).count();
+        Self { bytes, format: action.format(), put_bytes: action.put_bytes(), expiring_puts }
     }
 
     pub fn decode(&self) -> Command {
@@ -281,7 +286,7 @@ impl Node {
                 // Once a write is sent, a rejection no longer proves that it has no effect.
                 if !was_sent
                     && !self.quota.is_outgrown(self.usage())
-                    && let Err(full) = self.check_quota(&command)
+                    && let Err(full) = self.check_quota(&command, now)
                 {
                     return self.process_rejection(id, full, now);
                 }
@@ -363,9 +368,9 @@ impl Node {
         match proposal {
             Proposal::Command(command) => {
                 if self.is_leader() {
-                    self.check_quota(command)?;
+                    self.check_quota(command, now)?;
                 }
-                let has_deadlines = command.format >= DEADLINES_FORMAT;
+                let has_deadlines = command.format >= DEADLINES_FORMAT && command.expiring_puts > 0;
                 let command = if has_deadlines {
                     &self.with_logged_deadlines(command, now)?
                 } else {
@@ -374,6 +379,7 @@ impl Node {
                 let bytes = self.in_format_of_log(command, now)?;
                 let entry = self.propose(Some(origin), &bytes, now)?;
                 self.quota.record_proposal(entry.index, command.put_bytes);
+                self.leadership.iter_mut().for_each(|it| it.expiring_puts += command.expiring_puts);
                 Ok(entry)
             }
             Proposal::MembershipChange(changes) => {
@@ -382,10 +388,14 @@ impl Node {
         }
     }
 
-    fn check_quota(&mut self, command: &EncodedCommand) -> Result<(), ForwardRejection> {
+    fn check_quota(&mut self, command: &EncodedCommand, now: Now) -> Result<(), ForwardRejection> {
         self.quota.forget_proposals(self.applied_index);
-        self.quota
-            .admit(self.usage(), command.put_bytes, || self.machine.grows_by(&command.decode()))
+        self.quota.admit(
+            self.usage(),
+            command.put_bytes,
+            || self.machine.grows_by(&command.decode()),
+            |bytes| self.expects_room(bytes, now),
+        )
     }
 
     /// Proposes a request that another member has forwarded to this node.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 
 use super::*;
-use crate::core::kv::{Action, KeyRef};
+use crate::core::kv::{Action, Increment, KeyRef};
 use crate::core::storage::salvage::{damaged_copies, read_intact};
 use crate::core::storage::{Batch, MemDisk, Storage, StorageOptions};
 use crate::core::types::value::Encoded;
@@ -34,7 +34,11 @@ fn random_write(random: &mut Rng, index: u64, machine: &StateMachine) -> Write {
     let value = Encoded::new(&format!("{index} ").repeat(random.usize(1..120)).into()).unwrap();
     let version =
         machine.stored(&key).filter(|_| random.bool()).map_or(machine.position(), |it| it.version);
-    match random.u8(..6) {
+    match random.u8(..8) {
+        6 | 7 => {
+            let value = Encoded::of_integer(index.cast_signed());
+            Write::Put { key, value, ttl: None, condition: Increment::condition(true) }
+        }
         5 => Write::Put { key, value, ttl: None, condition: Condition::Version(version) },
         0 => Write::Delete { key, if_version: None },
         1 => Write::Put { key, value, ttl: None, condition: Condition::Absent },
@@ -54,10 +58,14 @@ fn write_folder(random: &mut Rng, first: StateMachine) -> Written {
         for index in (state.index + 1..).take(random.usize(1..=BATCH_ENTRIES_MAX)) {
             let write = random_write(random, index, &state.machine);
             let command = Command::new(Action::Write { write: write.clone(), make_room: false });
-            let data = LogEntry { stamp: UnixMillis(index), command }.encode();
+            let is_switch = state.machine.format() < SHAPES_FORMAT;
+            let data = match is_switch {
+                true => LogEntry::format_switch(UnixMillis(index), SHAPES_FORMAT).into(),
+                false => LogEntry { stamp: UnixMillis(index), command }.encode(),
+            };
             let entry = StoredEntry { index, term: 1, data, ..StoredEntry::default() };
             apply_entry(&mut state, &entry).unwrap();
-            history.insert(index, (write, state.machine.clone()));
+            history.extend((!is_switch).then(|| (index, (write, state.machine.clone()))));
             batch.entries.push(entry);
         }
         storage.write(&batch).unwrap();
@@ -124,6 +132,7 @@ fn report_and_salvage_are_true_after_damage_anywhere() {
     let value = Encoded::new(&"restored".into()).unwrap();
     let write = Write::Put { key: key(0), value, ttl: None, condition: Condition::None };
     old.apply(2, UnixMillis(1), &Command::new(Action::Write { write, make_room: false }));
+    old.switch_format(1, SHAPES_FORMAT);
     let mut restored = old.into_restored(8);
     restored.skip_to_revision(1 << 50);
     // Only the log can give the restore away if that snapshot is gone without a trace.

@@ -70,6 +70,20 @@ impl Encoded {
         Ok(Self(writer.finish()))
     }
 
+    /// Returns `true`, which stands in for each value of a page that has only keys.
+    pub(crate) const fn omitted() -> Self {
+        Self(Bytes::from_static(&[TAG_TRUE]))
+    }
+
+    pub(crate) fn of_integer(integer: i64) -> Self {
+        Self::new(&integer.into()).expect("an integer is a valid value")
+    }
+
+    /// Returns the integer, without decoding a value of another type.
+    pub(crate) fn as_integer(&self) -> Option<i64> {
+        (self.0[0] == TAG_INTEGER).then(|| self.decode().as_integer())?
+    }
+
     /// Encodes a value together with its shape.
     ///
     /// # Errors

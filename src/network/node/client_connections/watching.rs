@@ -8,14 +8,15 @@
 //! 3. While the client does not read, the node keeps a position for it, not a queue of changes.
 //! 4. A node that falls behind the cluster ends the watch, and the client continues it elsewhere.
 
+use std::future::poll_fn;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch::Receiver;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until};
 
 use super::RunningRequest;
-use crate::core::kv::{Distance, KeyEvent, RevisionChange, StateMachine};
+use crate::core::kv::{Distance, KeyEvent, RevisionChange, StateMachine, Subscription};
 use crate::core::raft::{Failure, FailureReason};
 use crate::core::types::entry::Version;
 use crate::core::types::error::{Error, Result};
@@ -23,7 +24,6 @@ use crate::core::types::keyspace::Keyspace;
 use crate::core::types::limits::{limit, reaches};
 use crate::network::node::handle::PublishedState;
 use crate::network::protocol::ClientResponse;
-use crate::network::protocol::time_left;
 
 /// Maximum number of changes that a watch (a client's subscription to key changes) reads at once.
 const BATCH_MAX: usize = 256;
@@ -68,7 +68,8 @@ pub(super) async fn watch(
     // The metrics count this watch as open until we return.
     let _gauge_guard = request.node.metrics().track_open_watch();
 
-    let mut watch = match Watch::start(request, after).await {
+    let subscription = request.node.watches.subscribe(keyspace.as_str(), prefix);
+    let mut watch = match Watch::start(request, subscription, after).await {
         Ok(watch) => watch,
         Err(end) => return end.into_response(),
     };
@@ -83,11 +84,11 @@ pub(super) async fn watch(
 }
 
 /// A client's subscription to changes of certain keys.
-///
-/// The watch scans every change of the state machine, and sends the matching changes to the client.
 struct Watch<'a> {
     request: &'a RunningRequest,
     state_updates: Receiver<PublishedState>,
+    subscription: Subscription,
+    history_moves: Receiver<()>,
     epoch: u64,
     /// Revision (sequence number) of the last change that was checked for watched keys.
     last_scanned_revision: u64,
@@ -100,7 +101,11 @@ struct Watch<'a> {
 
 impl<'a> Watch<'a> {
     /// Subscribes a client to key changes after the version `after`, or by default from now on.
-    async fn start(request: &'a RunningRequest, after: Option<Version>) -> Result<Self, WatchEnd> {
+    async fn start(
+        request: &'a RunningRequest,
+        subscription: Subscription,
+        after: Option<Version>,
+    ) -> Result<Self, WatchEnd> {
         // Find the position at which the watch begins. A position consists of a revision, which
         // counts the changes to the data, and an epoch, which changes when a backup is restored.
         let state = request.linearizable_state().await.map_err(WatchEnd::ReadFailed)?;
@@ -119,6 +124,8 @@ impl<'a> Watch<'a> {
         Ok(Self {
             request,
             state_updates,
+            subscription,
+            history_moves: request.node.history_moves.subscribe(),
             epoch,
             last_scanned_revision: revision,
             last_sent_revision: revision,
@@ -130,7 +137,6 @@ impl<'a> Watch<'a> {
     /// Sends the next changes of the watched keys. If there are no new changes, waits for some.
     async fn send_changes_or_wait(&mut self, prefix: &[u8]) -> Result<(), WatchEnd> {
         // Clone the latest state (which is cheap), because a long borrow would block the node.
-        self.state_updates.mark_unchanged();
         let state = self.request.node.with_state(Clone::clone).map_err(|_| WatchEnd::Stopped)?;
         let has_node_stopped = state.stopped.is_some();
         let changes = self
@@ -169,6 +175,7 @@ impl<'a> Watch<'a> {
         if machine.epoch() != self.epoch {
             return None;
         }
+        self.last_scanned_revision = self.subscription.skip(self.last_scanned_revision);
         let changes = machine.changes_after(self.last_scanned_revision)?;
         let batch = changes.take(limit!(BATCH_MAX));
         reaches!(batch.len(), BATCH_MAX);
@@ -208,26 +215,26 @@ impl<'a> Watch<'a> {
         self.request.respond(response).await.map_err(|_| WatchEnd::Stopped)
     }
 
-    /// Waits until the node's state changes, or until a progress update is due.
+    /// Waits for a change of a watched key, or until a progress update is due.
     async fn wait_for_changes(&mut self) -> Result<(), WatchEnd> {
-        // If the client already knows the last revision that we've scanned, we can simply wait.
-        let is_client_up_to_date = self.last_sent_revision == self.last_scanned_revision;
-        if is_client_up_to_date {
-            return self.state_updates.changed().await.map_err(|_| WatchEnd::Stopped);
-        }
-
-        // Otherwise, we've skipped revisions that changed no watched key. Say we sent revision 10
-        // and skipped 11-50. If nothing else happens for a while, we send revision 50 without
-        // events as a progress update, so that the client can resume from 50 after a reconnect.
-        let time_until_update = time_left(self.last_sent_at + PROGRESS_UPDATE_PERIOD);
-        match timeout(time_until_update, self.state_updates.changed()).await {
-            Ok(changed) => changed.map_err(|_| WatchEnd::Stopped),
-            Err(_timed_out) => {
-                let revision = self.last_scanned_revision;
-                let progress_update = RevisionChange { revision, events: [].into() };
-                self.send(progress_update).await
+        let (scanned, sent) = (self.last_scanned_revision, self.last_sent_revision);
+        let period = async {
+            sleep_until(self.last_sent_at + PROGRESS_UPDATE_PERIOD).await;
+            self.state_updates.wait_for(|it| it.machine.revision() > sent).await.map(drop)
+        };
+        tokio::select! {
+            biased;
+            has_more = poll_fn(|it| self.subscription.rest(scanned, Some(it.waker()))) => {
+                return has_more.then_some(()).ok_or(WatchEnd::Stopped);
             }
+            _ = self.history_moves.changed() => {}
+            ended = period => ended.map_err(|_| WatchEnd::Stopped)?,
         }
+        let revision = self.subscription.skip(scanned);
+        if revision > sent {
+            self.send(RevisionChange { revision, events: [].into() }).await?;
+        }
+        Ok(())
     }
 }
 

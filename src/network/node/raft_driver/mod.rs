@@ -35,7 +35,7 @@ use tracing::{debug, error, info};
 use super::RandomNumbers;
 use super::driver_inbox::{Input, PendingRequest, ResponseSender};
 use super::events::{DISK, NODE, RaftEvents, SNAPSHOT};
-use super::format::FormatPhase;
+use super::format::{FormatPhase, OlderProcesses};
 use super::frames::Frame;
 use super::handle::{DirectReads, PublishedState};
 use super::health::{DiskTimer, HealthMonitor};
@@ -46,8 +46,9 @@ use super::metrics::Metrics;
 use super::options::NodeOptions;
 use super::receipts::Traffic;
 use super::replica_driver::ClusterMembers;
+use crate::adapters::heap::HeapTrimmer;
 use crate::adapters::system;
-use crate::core::kv::NEWEST_FORMAT;
+use crate::core::kv::WatchScanner;
 use crate::core::raft::disk::DiskWork;
 use crate::core::raft::sole_member::Service;
 use crate::core::raft::{self, Body, Envelope, Identity, Member, Now, RaftId, RequestId};
@@ -75,6 +76,9 @@ pub(super) struct Driver {
     pub metrics: Arc<Metrics>,
     pub inbox: mpsc::Receiver<Input>,
     pub state_sender: watch::Sender<PublishedState>,
+    pub watches: WatchScanner,
+    pub history_moves: watch::Sender<()>,
+    pub older_processes: watch::Sender<()>,
     pub format_phase: watch::Sender<FormatPhase>,
     pub monitor: HealthMonitor,
     pub disk_timer: DiskTimer,
@@ -106,6 +110,8 @@ struct RunningMember {
     handover: Option<Handover>,
     commit_notices: CommitNotices,
     lookout: Lookout,
+    older_processes: OlderProcesses,
+    trimmer: HeapTrimmer,
     /// Number of snapshots from the leader that have replaced the state machine.
     installed_snapshots: u64,
     /// True if the node has warned that its data comes close to the quota.
@@ -231,7 +237,10 @@ impl RunningMember {
         });
         let (node, storage) = created.await.map_err(|error| error.to_string())?;
         let mut node = node.map_err(|error| error.to_string())?;
-        node.handle_known_format(identity.id, NEWEST_FORMAT);
+        let now_ms = driver.now().monotonic_ms;
+        let mut older_processes =
+            OlderProcesses::new(driver.older_processes.clone(), identity.start <= 1, now_ms);
+        node.handle_known_format(identity.id, older_processes.allowed_format(now_ms));
         for (id, format) in &driver.known_formats {
             node.handle_known_format(*id, *format);
         }
@@ -249,6 +258,8 @@ impl RunningMember {
             handover: None,
             commit_notices: CommitNotices::default(),
             lookout: Lookout::default(),
+            older_processes,
+            trimmer: HeapTrimmer::default(),
             installed_snapshots: 0,
             is_nearly_full: false,
             has_yielded: false,
@@ -350,6 +361,8 @@ impl RunningMember {
         for peer in self.driver.links.slow_links.peers(Traffic::Raft) {
             self.node.handle_slow_link(peer, now);
         }
+        let format = self.older_processes.allowed_format(now.monotonic_ms);
+        self.node.handle_known_format(self.driver.identity.id, format);
         self.node.handle_tick(now);
         self.commit_notices.forwarders.clear();
         self.reporter.log_member_and_clock_changes(&self.node, now);
@@ -359,6 +372,11 @@ impl RunningMember {
         self.check_health(now);
         self.report_quota();
         self.tick_lookout();
+        // A snapshot keeps deleted entries in memory until it is saved.
+        let usage = self.node.usage();
+        if !usage.is_saving {
+            self.trimmer.observe(usage.data + self.node.quota.replica_bytes);
+        }
     }
 
     fn check_health(&mut self, now: Now) {

@@ -125,6 +125,9 @@ impl RunningMember {
         if self.node.applied() != published_index {
             self.publish_state();
         }
+        if self.driver.watches.scan(self.node.machine()) {
+            self.driver.history_moves.send_replace(());
+        }
 
         // The epoch is the version of the member list.
         let published_epoch = self.driver.members.borrow().list.epoch;
@@ -158,6 +161,7 @@ impl RunningMember {
     pub(super) fn publish_final_state(&self, why: String) {
         let state = PublishedState { stopped: Some(why), ..self.current_state() };
         self.driver.state_sender.send_replace(state);
+        self.driver.watches.close();
     }
 
     fn current_state(&self) -> PublishedState {

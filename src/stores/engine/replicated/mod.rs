@@ -232,6 +232,10 @@ impl Store for ReplicatedStore {
         self.reading(read).await
     }
 
+    fn can_increment(&self) -> bool {
+        self.kind == Kind::Raft
+    }
+
     async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
         Ok(self.read(key).await?.found)
     }

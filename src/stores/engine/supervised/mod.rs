@@ -16,6 +16,7 @@ use super::folder_cache::FolderCache;
 use super::node::OpenNode;
 use super::node_folders::NodeFolders;
 use super::{boxed, engine_closed};
+use crate::adapters::storage_fs::load_time;
 use crate::core::crdt::Replica;
 use crate::core::supervisor::{Calls, PATIENCE_MS, Phase, Role, Supervisor};
 use crate::core::types::error::{Error, ErrorKind, Result};
@@ -300,7 +301,8 @@ impl SupervisedNode {
             return Ok(wait.await);
         }
         let late = |_| self.explain(None, Error::unavailable("no node has started in time"));
-        timeout(PATIENCE, wait).await.map_err(late)
+        let NodeFolders { raft_dir, crdt_dir, .. } = self.folders();
+        timeout(PATIENCE + load_time(&[raft_dir, crdt_dir]), wait).await.map_err(late)
     }
 
     async fn until(&self, condition: impl FnMut(&State) -> bool) {

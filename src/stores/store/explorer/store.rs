@@ -139,6 +139,12 @@ impl Store for ExploredStore {
         self.info.clone()
     }
 
+    fn can_increment(&self) -> bool {
+        // A replay string of 0.1.1 counts the read and the write of an increment.
+        matches!(self.info.backend, Backend::Memory | Backend::KvRaft)
+            && !self.explorer.with_run(|run| run.rules.is_old)
+    }
+
     async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
         Ok(self.read(key).await?.found)
     }
