@@ -1,11 +1,12 @@
 // Turns the answers of the native module into promises. A pending call keeps the event loop alive; nothing else does.
 "use strict";
 
-const { setInterval } = require("node:timers");
+const { hrtime } = require("node:process");
+const { setImmediate, setInterval } = require("node:timers");
 const { PlimsollError } = require("./error.js");
 const { decode } = require("./values.js");
 
-/** @import { Callback, Wait } from "./native.js" */
+/** @import { Callback, Payload, Wait } from "./native.js" */
 /** @typedef {{ isOk: boolean, answer: any }} Reply */
 
 /** @type {Map<number, (reply: Reply) => void>} */
@@ -26,8 +27,7 @@ function receive(id, isOk, answer) {
  *
  * @returns {[number, Promise<Reply>]}
  */
-function expectReply() {
-  const id = ++lastId;
+function expectReply(id = ++lastId) {
   return [id, new Promise((resolve) => resolvers.set(id, resolve))];
 }
 
@@ -62,9 +62,45 @@ async function call(start, signal) {
   const stopListening = onAbort(signal, () => wait?.cancel());
   const { isOk, answer } = await keepAlive(reply);
   stopListening();
-  if (isOk) return typeof answer === "string" ? JSON.parse(answer) : answer;
+  if (isOk) return typeof answer === "string" || answer.attachments ? parse(answer) : answer;
   const error = toError(answer);
   throw signal?.aborted && error.kind === "Canceled" ? signal.reason : error;
+}
+
+/**
+ * Parses an answer. Each of its values is a payload that shares the attachments of the whole answer.
+ *
+ * @param {Payload} answer
+ */
+function parse(answer) {
+  if (typeof answer === "string") return JSON.parse(answer);
+  return JSON.parse(answer.json, (name, json) => (name === "value" ? { ...answer, json } : json));
+}
+
+/** Time after which a series of reads lets the event loop run. */
+const TURN_NANOSECONDS = 1_000_000n;
+const now = hrtime.bigint;
+/** @type {{ end: bigint, next: Promise<unknown> } | undefined} The turn of the event loop, once it has had a read. */
+let turn;
+
+/**
+ * Makes a native read, which may answer at once.
+ *
+ * @param {(id: number) => Payload | null} start
+ * @param {(answer: Payload) => any} toResult
+ */
+async function read(start, toResult = parse) {
+  const id = ++lastId;
+  const atOnce = start(id);
+  if (atOnce === null) {
+    const { isOk, answer } = await keepAlive(expectReply(id)[1]);
+    if (!isOk) throw toError(answer);
+    return toResult(answer);
+  }
+  // Without this, a loop that polls a key would keep all timers and sockets waiting.
+  turn ??= { end: now() + TURN_NANOSECONDS, next: new Promise((resolve) => setImmediate(() => resolve((turn = undefined)))) };
+  if (now() > turn.end) await turn.next;
+  return toResult(atOnce);
 }
 
 /**
@@ -86,4 +122,4 @@ function toError(json) {
   return Object.assign(new PlimsollError(kind, message), { outcome, retryable, details: decode(details) });
 }
 
-module.exports = { call, expectReply, keepAlive, onAbort, receive, toError };
+module.exports = { call, expectReply, keepAlive, onAbort, read, receive, toError };

@@ -4,7 +4,8 @@
 /**
  * @typedef {(id: number, isOk: boolean, answer: unknown) => void} Callback
  * @typedef {{ cancel(): void }} Wait
- * @typedef {{ op: string, key: string, value?: string, ttl?: number, ifAbsent?: boolean, ifVersion?: string }} Write
+ * @typedef {string | { json: string, attachments: Buffer[] }} Payload
+ * @typedef {{ op: string, key: string, value?: Payload, ttl?: number, ifAbsent?: boolean, ifVersion?: string }} Write
  *
  * @typedef {object} Engine
  * @property {(id: number, kind: string, text: string, path: string, base: string, variables: object) => void} open
@@ -15,14 +16,15 @@
  *
  * @typedef {object} Store
  * @property {(id: number) => void} info
- * @property {(id: number, key: string) => void} entry
- * @property {(id: number, key: string) => void} has
+ * @property {(id: number, key: string) => Payload | null} get
+ * @property {(id: number, key: string) => Payload | null} entry
+ * @property {(id: number, key: string) => Payload | null} has
  * @property {(id: number, prefix: string, after: string, limit: number) => void} list
  * @property {(id: number, write: Write) => void} write
  * @property {(id: number, writes: Write[]) => void} transact
  * @property {(id: number, operation: string | undefined) => void} resolve
  * @property {(id: number, keys: string[]) => void} readMany
- * @property {(id: number, keys: string[], payloads: string[], ttl: number) => void} writeMany
+ * @property {(id: number, keys: string[], payloads: Payload[], ttl: number) => void} writeMany
  * @property {(id: number, key: string, times: object) => Wait} update
  * @property {(id: number, key: string, by: number, times: object) => void} increment
  * @property {(id: number, prefix: string, after: string | undefined) => Wait} watch
@@ -30,7 +32,7 @@
  *
  * @typedef {{ next(id: number): Wait, position(): string | null, close(): void }} Watch
  * @typedef {{ token(): number, isHeld(): boolean, startRelease(): void, release(id: number): void }} Lock
- * @typedef {{ read(id: number): Wait, write(id: number, payload: string, stored?: string): void, end(): void }} Update
+ * @typedef {{ read(id: number): Wait, write(id: number, payload: Payload, stored?: Payload): void, end(): void }} Update
  *
  * @typedef {{ VALUE_BYTES_MAX: number, VALUE_DEPTH_MAX: number, IGNORED_CONFIG: string }} Constants
  */

@@ -1,6 +1,6 @@
 "use strict";
 
-const { call, expectReply, toError } = require("./calls.js");
+const { call, expectReply, read, toError } = require("./calls.js");
 const check = require("./checks.js");
 const { PlimsollError, invalid } = require("./error.js");
 const { Lock } = require("./lock.js");
@@ -17,7 +17,7 @@ const OPTIONS = {
   check: { ifAbsent: check.flag, ifVersion: check.text },
 };
 const INCREMENT_OPTIONS = { ttl: check.seconds, initialTtl: check.seconds, timeout: check.seconds };
-/** @type {(name: string, value: unknown) => string} */
+/** @type {(name: string, value: unknown) => native.Payload} */
 const toPayload = (_, value) => encode(value);
 const UPDATE_OPTIONS = { ...INCREMENT_OPTIONS, default: toPayload };
 const LIST_OPTIONS = { prefix: check.text, after: check.text, limit: check.count };
@@ -51,20 +51,21 @@ class Store {
 
   /** @type {api.Store<any>["get"]} */
   async get(key) {
-    return (await this.entry(key))?.value ?? null;
+    check.text("the key", key);
+    return await read((id) => this.#store.get(id, key), decode);
   }
 
   /** @type {api.Store<any>["entry"]} */
   async entry(key) {
     check.text("the key", key);
-    const found = await call((id) => this.#store.entry(id, key));
+    const found = await read((id) => this.#store.entry(id, key));
     return found && { ...decodeEntry(found), position: found.position };
   }
 
   /** @type {api.Store<any>["has"]} */
   async has(key) {
     check.text("the key", key);
-    return await call((id) => this.#store.has(id, key));
+    return await read((id) => this.#store.has(id, key));
   }
 
   /** @type {api.Store<any>["list"]} */
@@ -111,7 +112,7 @@ class Store {
 
   /** @type {(key: string, change: (old: any) => unknown, options?: object) => Promise<any>} */
   async update(key, change, options) {
-    /** @type {{ update: native.Update, fallback: string }} */
+    /** @type {{ update: native.Update, fallback: native.Payload }} */
     const { update, fallback } = await withOutcome(async () => {
       check.text("the key", key);
       check.callable("the change", change);
@@ -158,7 +159,7 @@ class Store {
   /** @type {api.Store<any>["getMany"]} */
   async getMany(keys) {
     const checked = toKeys(keys);
-    /** @type {({ value: string } | null)[]} */
+    /** @type {({ value: native.Payload } | null)[]} */
     const found = await call((id) => this.#store.readMany(id, checked));
     return found.map((entry) => entry && decode(entry.value));
   }
@@ -169,9 +170,9 @@ class Store {
       const { ttl = 0 } = check.options(options, SET_OPTIONS);
       const pairs = check.each("the items", check.typeOf(items) === "Object" ? Object.entries(items) : items, (pair) => {
         if (!Array.isArray(pair) || pair.length !== 2) throw invalid("an item must be an array of a key and a value");
-        return [check.text("the key", pair[0]), encode(pair[1])];
+        return { key: check.text("the key", pair[0]), payload: encode(pair[1]) };
       });
-      await call((id) => this.#store.writeMany(id, pairs.map(([key]) => key), pairs.map(([, payload]) => payload), ttl));
+      await call((id) => this.#store.writeMany(id, pairs.map((it) => it.key), pairs.map((it) => it.payload), ttl));
     });
   }
 

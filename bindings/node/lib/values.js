@@ -10,13 +10,19 @@ const { VALUE_BYTES_MAX, VALUE_DEPTH_MAX } = require("./native.js").addon;
 
 const TAG = "$plimsoll";
 
-/** @param {unknown} value */
+/** @import { Payload } from "./native.js" */
+
+/** @type {(value: unknown) => Payload} */
 function encode(value) {
   if (value === undefined || value === null) throw invalid(`value: ${value} can't be stored; delete the key`);
-  return new Encoder().value(value);
+  const encoder = new Encoder();
+  const json = encoder.value(value);
+  return encoder.attachments.length === 0 ? json : { json, attachments: encoder.attachments };
 }
 
 class Encoder {
+  /** @type {Buffer[]} Copies of the bytes in the value. */
+  attachments = [];
   /** @type {unknown[]} The containers around the current part. */
   #parents = [];
   /** @type {unknown[]} The keys that lead to the current part. */
@@ -42,7 +48,8 @@ class Encoder {
       case "string":
         return JSON.stringify(this.#text(value));
       case "Uint8Array":
-        return `{"${TAG}":"bytes","hex":"${this.#hex(value)}"}`;
+        this.#count(value.length);
+        return `{"${TAG}":"bytes","at":${this.attachments.push(Buffer.from(value)) - 1}}`;
       case "Array":
       case "Object":
       case "Map":
@@ -165,27 +172,29 @@ const LONG_INTEGER = /(?<![\d.])\d{16}/;
 const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 
 /**
- * @param {string} payload
+ * @param {Payload} payload
  * @returns {any}
  */
 function decode(payload) {
-  if (LONG_INTEGER.test(payload)) {
-    payload = payload.replace(STRING_OR_NUMBER, (token) =>
-      /^-?\d{16,}$/.test(token) ? `{"${TAG}":"integer","value":"${token}"}` : token,
-    );
+  let json = typeof payload === "string" ? payload : payload.json;
+  if (LONG_INTEGER.test(json)) {
+    json = json.replace(STRING_OR_NUMBER, (token) => (/^-?\d{16,}$/.test(token) ? `{"${TAG}":"integer","value":"${token}"}` : token));
   }
-  return JSON.parse(payload, payload.includes(TAG) ? decodeTagged : undefined);
+  if (!json.includes(TAG)) return JSON.parse(json);
+  const attachments = typeof payload === "string" ? [] : payload.attachments;
+  return JSON.parse(json, (_, part) => decodeTagged(part, attachments));
 }
 
-/** @type {(name: string, json: any) => unknown} */
-function decodeTagged(_, json) {
+/** @type {(json: any, attachments: Buffer[]) => unknown} */
+function decodeTagged(json, attachments) {
   switch (json?.[TAG]) {
     case "integer":
       return decodeInteger(json.value);
     case "float":
       return decodeFloat(json.value);
     case "bytes":
-      return decodeBytes(json.hex);
+      // The caller gets a copy, which it may change or transfer. Only the details of an error have digits.
+      return json.at === undefined ? decodeBytes(json.hex) : new Uint8Array(attachments[json.at]);
     case "table": {
       const typed = Object.entries(json).filter(([name]) => name !== TAG);
       const map = new Map(typed.map(([name, member]) => [KEY_DECODERS[name[0]](name.slice(2)), member]));
@@ -218,7 +227,7 @@ const KEY_DECODERS = { s: String, b: (text) => text === "true", i: decodeInteger
  * Converts an entry of the native module. An entry that was just written lacks its payload.
  *
  * @param {any} entry
- * @param {string} payload
+ * @param {Payload} payload
  */
 function decodeEntry({ key, version, expiresAt, value }, payload = value) {
   return { key, value: decode(payload), version, expiresAt: expiresAt === null ? null : new Date(expiresAt) };

@@ -4,13 +4,17 @@
 //! 1. Each call gets exactly one answer, also if it panics.
 //! 2. Nothing blocks the JavaScript thread until its event loop has ended, and nothing runs in libuv's pool.
 //! 3. Closing cancels the waits, lets the other calls finish, and then ends the thread of the engine.
+//! 4. Calls start in their order, also a read that the JavaScript thread answers itself.
 
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
 use std::thread;
 use std::time::Duration;
 
 use napi::Status;
-use napi::bindgen_prelude::{Either5, FnArgs};
+use napi::bindgen_prelude::{Either6, FnArgs};
 use napi::threadsafe_function::{ThreadsafeFunction, ThreadsafeFunctionCallMode};
 use napi_derive::napi;
 use plimsoll::error::{Error, ErrorKind, Result};
@@ -20,6 +24,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
+use crate::payload::Payload;
 use crate::{Lock, Store, Update, Watch, convert};
 
 /// Maximum time for which calls and locks delay the end of their JavaScript thread.
@@ -28,7 +33,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(plimsoll::limits::CRDT_STOP_MS_MAX + 8_000);
 
 /// JSON text, or an object.
-pub type Answer = Either5<String, Store, Watch, Lock, Update>;
+pub type Answer = Either6<String, Store, Watch, Lock, Update, Payload>;
 
 /// The id of a call, whether it has succeeded, and its answer or the JSON of its error.
 type Arguments = FnArgs<(i64, bool, Answer)>;
@@ -46,12 +51,21 @@ pub struct Link {
     /// True once the JavaScript thread has ended. Each held lock has a receiver.
     is_exiting: watch::Sender<bool>,
     pub order: WriteOrder,
+    /// Number of calls that wait for their first step on the thread of the engine.
+    unstarted: AtomicUsize,
 }
 
 impl Link {
     pub fn new(callback: Callback) -> Arc<Self> {
-        let (is_closing, is_exiting, order) = Default::default();
-        Arc::new(Self { callback, engine: Mutex::new(None), is_closing, is_exiting, order })
+        let (is_closing, is_exiting, order, unstarted) = Default::default();
+        Arc::new(Self {
+            callback,
+            engine: Mutex::new(None),
+            is_closing,
+            is_exiting,
+            order,
+            unstarted,
+        })
     }
 
     pub fn call(self: &Arc<Self>, id: i64) -> Call {
@@ -165,10 +179,49 @@ impl Call {
 
     /// Runs `work` to its end, and answers with its result.
     pub fn run(self, work: impl Future<Output = Result<Answer>> + Send + 'static) {
-        match self.link.engine() {
-            Ok((_, runtime)) => drop(runtime.spawn(async move { self.answer(work.await) })),
-            Err(error) => self.answer(Err(error)),
+        let runtime = match self.link.engine() {
+            Ok((_, runtime)) => runtime,
+            Err(error) => return self.answer(Err(error)),
+        };
+        let (mut work, mut is_started) = (Box::pin(work), false);
+        self.link.unstarted.fetch_add(1, Ordering::SeqCst);
+        runtime.spawn(async move {
+            let result = poll_fn(|context| {
+                let polled = work.as_mut().poll(context);
+                if !std::mem::replace(&mut is_started, true) {
+                    self.link.unstarted.fetch_sub(1, Ordering::SeqCst);
+                }
+                polled
+            });
+            let result = result.await;
+            self.answer(result);
+        });
+    }
+
+    /// Starts a read on this thread. If it succeeds without waiting, it returns its answer instead of sending it.
+    pub fn read(
+        mut self,
+        backend: store::Backend,
+        work: impl Future<Output = Result<Payload>> + Send + 'static,
+    ) -> Option<Payload> {
+        let mut work = Box::pin(work);
+        let polled = match self.link.engine() {
+            // A read of SQLite may wait for its disk.
+            Ok((_, runtime))
+                if backend != store::Backend::Sql
+                    && self.link.unstarted.load(Ordering::SeqCst) == 0 =>
+            {
+                let _inside = runtime.enter();
+                work.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+            }
+            _ => Poll::Pending,
+        };
+        match polled {
+            Poll::Ready(Ok(answer)) => return self.id.take().map(|_| answer),
+            Poll::Ready(Err(error)) => self.answer(Err(error)),
+            Poll::Pending => self.run(async move { work.await.map(Answer::F) }),
         }
+        None
     }
 
     pub fn run_json(self, work: impl Future<Output = Result<serde_json::Value>> + Send + 'static) {

@@ -10,9 +10,11 @@ use plimsoll::entry::{
 use plimsoll::error::{Error, Result};
 use plimsoll::json::payload;
 use plimsoll::store::{Info, ResolvedWrite};
-use plimsoll::value::{Shape, Table, Value};
+use plimsoll::value::Table;
 use plimsoll_bindings::condition;
 use serde_json::{Value as Json, json};
+
+use crate::payload::{Attachments, Payload, Received};
 
 /// A put, a delete or a check.
 #[napi(object, object_to_js = false)]
@@ -20,7 +22,7 @@ pub struct Write {
     pub op: String,
     pub key: String,
     /// Payload of a put.
-    pub value: Option<String>,
+    pub value: Option<Payload>,
     /// Time to live of a put, in seconds.
     pub ttl: Option<f64>,
     pub if_absent: Option<bool>,
@@ -28,14 +30,23 @@ pub struct Write {
 }
 
 impl Write {
+    /// Takes the payload, while the thread of JavaScript waits.
+    pub fn receive(mut self) -> (Option<Received>, Self) {
+        (self.value.take().map(Received::new), self)
+    }
+
     /// Returns the operation, and adds the shape of its value to `shapes`.
-    pub fn into_operation(self, shapes: &mut Shapes) -> Result<Operation> {
+    pub fn into_operation(
+        self,
+        payload: Option<Received>,
+        shapes: &mut Shapes,
+    ) -> Result<Operation> {
         let key = Key::new(&self.key)?;
         let if_version = self.if_version.as_deref();
         let condition = condition(self.if_absent.unwrap_or(false), if_version)?;
-        match (self.op.as_str(), self.value) {
-            ("put", Some(text)) => {
-                let (value, shape) = value(&text)?;
+        match (self.op.as_str(), payload) {
+            ("put", Some(payload)) => {
+                let (value, shape) = payload.decode()?;
                 shapes.insert(&key, shape);
                 let ttl = Ttl::from_seconds(self.ttl.unwrap_or(0.0))?;
                 Ok(Operation::Put { key, value, options: PutOptions { ttl, condition } })
@@ -51,16 +62,6 @@ impl Write {
             (op, _) => Err(Error::invalid(format!("{op:?} is not an operation"))),
         }
     }
-}
-
-pub fn value(text: &str) -> Result<(Value, Shape)> {
-    // For the engine, a bad payload is damaged data. Here it is a value over a limit.
-    payload::decode_shaped(text.as_bytes()).map_err(|error| {
-        let details = error.details().iter();
-        details.fold(Error::invalid(error.message()), |invalid, (name, detail)| {
-            invalid.with_detail(name, detail.clone())
-        })
-    })
 }
 
 pub fn info(info: &Info) -> Json {
@@ -84,24 +85,25 @@ pub fn written(entry: &Entry) -> Json {
     json!({ "key": entry.key.as_str(), "version": version, "expiresAt": expires_at })
 }
 
-fn entry(entry: &Entry, shapes: &Shapes) -> Result<Json> {
+fn entry(entry: &Entry, shapes: &Shapes, out: &Attachments) -> Result<Json> {
     let mut json = written(entry);
-    json["value"] = to_payload(&entry.value, shapes.get(&entry.key))?.into();
+    json["value"] = out.encode(&entry.value, shapes.get(&entry.key))?.into();
     Ok(json)
 }
 
-pub fn read(read: &Read<Option<Entry>>) -> Result<Json> {
+pub fn read(read: &Read<Option<Entry>>, out: &Attachments) -> Result<Json> {
     let Some(found) = &read.found else { return Ok(Json::Null) };
-    let mut json = entry(found, &read.shapes)?;
+    let mut json = entry(found, &read.shapes, out)?;
     json["position"] = read.position.map(|version| version.to_string()).into();
     Ok(json)
 }
 
-pub fn page(read: &Read<Page>) -> Result<Json> {
+pub fn page(read: &Read<Page>, out: &Attachments) -> Result<Json> {
     let Page { items, cursor, has_more } = &read.found;
     let position = read.position.map(|version| version.to_string());
     let mut json = json!({ "cursor": cursor, "hasMore": has_more, "position": position });
-    json["items"] = items.iter().map(|item| entry(item, &read.shapes)).collect::<Result<_>>()?;
+    json["items"] =
+        items.iter().map(|item| entry(item, &read.shapes, out)).collect::<Result<_>>()?;
     Ok(json)
 }
 
@@ -114,20 +116,22 @@ pub fn results(results: &[OperationResult]) -> Json {
     results.iter().map(to_json).collect()
 }
 
-pub fn resolved(write: &ResolvedWrite) -> Json {
+pub fn resolved(write: &ResolvedWrite, out: &Attachments) -> Json {
     match write {
         ResolvedWrite::Set => Json::Null,
         // The caller of `increment` does not know the value.
-        ResolvedWrite::Put(put) => entry(put, &Shapes::default()).unwrap_or_else(|_| written(put)),
+        ResolvedWrite::Put(put) => {
+            entry(put, &Shapes::default(), out).unwrap_or_else(|_| written(put))
+        }
         ResolvedWrite::Deleted(was_present) => Json::Bool(*was_present),
         ResolvedWrite::Transacted(all) => results(all),
     }
 }
 
-pub fn change(change: &Change, shapes: &Shapes) -> Result<Json> {
+pub fn change(change: &Change, shapes: &Shapes, out: &Attachments) -> Result<Json> {
     let events = change.events.iter().map(|event| {
         let mut json = json!({ "type": event.kind.as_str(), "key": event.key.as_str() });
-        json["entry"] = event.entry.as_ref().map(|it| entry(it, shapes)).transpose()?.into();
+        json["entry"] = event.entry.as_ref().map(|it| entry(it, shapes, out)).transpose()?.into();
         Ok(json)
     });
     let mut json = json!({ "revision": change.revision.to_string() });
@@ -137,16 +141,12 @@ pub fn change(change: &Change, shapes: &Shapes) -> Result<Json> {
 
 pub fn error(error: &Error) -> Json {
     let details = error.details().iter().map(|(name, detail)| (name.as_str(), detail.clone()));
-    let details = to_payload(&details.collect::<Table>().into(), &Shape::Implied);
+    let details = payload::encode(&details.collect::<Table>().into());
     json!({
         "kind": error.kind().as_str(),
         "message": error.message(),
         "outcome": error.outcome().map(|outcome| outcome.as_str()),
         "retryable": error.retryable(),
-        "details": details.as_deref().unwrap_or("{}"),
+        "details": String::from_utf8_lossy(details.as_deref().unwrap_or(b"{}")),
     })
-}
-
-fn to_payload(value: &Value, shape: &Shape) -> Result<String> {
-    Ok(String::from_utf8(payload::encode_shaped(value, shape)?).expect("JSON is UTF-8"))
 }

@@ -1,10 +1,12 @@
 //! The native module of the Node package. `lib/native.js` states its types for JavaScript.
 //!
 //! `lib` has checked the types of all arguments. A method that takes an `id` returns at once, and its
-//! answer goes to the callback of the engine, with that id. Values travel as JSON payloads.
+//! answer goes to the callback of the engine, with that id. A read may return its answer instead.
+//! Values travel as JSON payloads.
 
 mod calls;
 mod convert;
+mod payload;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,6 +25,7 @@ use serde_json::json;
 
 use calls::{Answer, Callback, Link, Wait};
 use convert::Write;
+use payload::{Attachments, Payload, Received};
 
 /// Maximum size of a value, in bytes.
 #[napi]
@@ -133,18 +136,36 @@ impl Store {
         self.link.call(id).run_json(async move { Ok(convert::info(&info?)) });
     }
 
+    /// Answers with the payload of a value, or of null.
+    #[napi(catch_unwind)]
+    pub fn get(&self, id: i64, key: String) -> Option<Payload> {
+        let store = self.handle.clone();
+        self.link.call(id).read(store.backend(), async move {
+            let read = store.read(&key).await?;
+            let Some(entry) = &read.found else { return Ok(Payload::A("null".into())) };
+            Attachments::collect(|out| out.encode(&entry.value, read.shapes.get(&entry.key)))
+        })
+    }
+
     /// Answers with an entry and its position, or null.
     #[napi(catch_unwind)]
-    pub fn entry(&self, id: i64, key: String) {
+    pub fn entry(&self, id: i64, key: String) -> Option<Payload> {
         let store = self.handle.clone();
-        self.link.call(id).run_json(async move { convert::read(&store.read(&key).await?) });
+        self.link.call(id).read(store.backend(), async move {
+            let read = store.read(&key).await?;
+            Attachments::collect(|out| convert::read(&read, out))
+        })
     }
 
     /// Answers whether the key is present.
     #[napi(catch_unwind)]
-    pub fn has(&self, id: i64, key: String) {
+    pub fn has(&self, id: i64, key: String) -> Option<Payload> {
         let store = self.handle.clone();
-        self.link.call(id).run_json(async move { Ok(store.has(&key).await?.into()) });
+        let call = self.link.call(id);
+        call.read(
+            store.backend(),
+            async move { Ok(Payload::A(store.has(&key).await?.to_string())) },
+        )
     }
 
     /// Answers with a page.
@@ -152,7 +173,10 @@ impl Store {
     pub fn list(&self, id: i64, prefix: String, after: String, limit: u32) {
         let store = self.handle.clone();
         let query = ListQuery::new().prefix(prefix).after(after).limit(limit as usize);
-        self.link.call(id).run_json(async move { convert::page(&store.read_page(&query).await?) });
+        self.link.call(id).run(async move {
+            let page = store.read_page(&query).await?;
+            Attachments::collect(|out| convert::page(&page, out)).map(Answer::F)
+        });
     }
 
     /// Answers with the result of a put or a delete.
@@ -160,9 +184,10 @@ impl Store {
     pub fn write(&self, id: i64, write: Write) {
         let store = self.handle.clone();
         let place = self.link.order.join(store.id(), [write.key.as_str()]);
+        let (payload, write) = write.receive();
         self.link.call(id).run_json(place.run(async move {
             let mut shapes = Shapes::default();
-            Ok(match write.into_operation(&mut shapes)? {
+            Ok(match write.into_operation(payload, &mut shapes)? {
                 Operation::Put { key, value, options } => {
                     let put = store.put_shaped(key.as_str(), value, shapes.get(&key), options);
                     convert::written(&put.await?)
@@ -180,10 +205,13 @@ impl Store {
     pub fn transact(&self, id: i64, writes: Vec<Write>) {
         let store = self.handle.clone();
         let place = self.link.order.join(store.id(), writes.iter().map(|it| it.key.as_str()));
+        let writes = Vec::from_iter(writes.into_iter().map(Write::receive));
         self.link.call(id).run_json(place.run(async move {
             let mut shapes = Shapes::default();
-            let operations = (1_usize..).zip(writes).map(|(index, write)| {
-                write.into_operation(&mut shapes).map_err(|error| error.with_detail("index", index))
+            let operations = (1_usize..).zip(writes).map(|(index, (payload, write))| {
+                write
+                    .into_operation(payload, &mut shapes)
+                    .map_err(|error| error.with_detail("index", index))
             });
             let operations = operations.collect::<Result<Vec<_>, _>>()?;
             Ok(convert::results(&store.transact_shaped(&operations, &shapes).await?))
@@ -198,27 +226,32 @@ impl Store {
         if let Some(operation) = operation {
             error = error.with_detail("operation", operation);
         }
-        let call = self.link.call(id);
-        call.run_json(async move { Ok(convert::resolved(&store.resolve(&error).await?)) });
+        self.link.call(id).run(async move {
+            let write = store.resolve(&error).await?;
+            Attachments::collect(|out| Ok(convert::resolved(&write, out))).map(Answer::F)
+        });
     }
 
     /// Answers with an entry or null for each key.
     #[napi(catch_unwind)]
     pub fn read_many(&self, id: i64, keys: Vec<String>) {
         let store = self.handle.clone();
-        self.link.call(id).run_json(async move {
-            store.read_many(&keys).await?.iter().map(convert::read).collect()
+        self.link.call(id).run(async move {
+            let reads = store.read_many(&keys).await?;
+            let write = |out: &_| reads.iter().map(|it| convert::read(it, out)).collect();
+            Attachments::collect::<serde_json::Value>(write).map(Answer::F)
         });
     }
 
     /// Writes the payloads, or without any deletes the keys. Answers with the number of deleted entries.
     #[napi(catch_unwind)]
-    pub fn write_many(&self, id: i64, keys: Vec<String>, payloads: Vec<String>, ttl: f64) {
+    pub fn write_many(&self, id: i64, keys: Vec<String>, payloads: Vec<Payload>, ttl: f64) {
+        let payloads = Vec::from_iter(payloads.into_iter().map(Received::new));
         let store = self.handle.clone();
         let place = self.link.order.join(store.id(), keys.iter().map(String::as_str));
         self.link.call(id).run_json(place.run(async move {
             let items = keys.into_iter().enumerate().map(|(index, key)| {
-                let value = payloads.get(index).map(|it| convert::value(it)).transpose();
+                let value = payloads.get(index).map(Received::decode).transpose();
                 Ok((key, value.map_err(|error| error.with_detail("index", index + 1))?))
             });
             let items = items.collect::<Result<_, Error>>()?;
@@ -310,21 +343,23 @@ impl Update {
     #[napi(catch_unwind)]
     pub fn read(&self, id: i64) -> Wait {
         let update = Arc::clone(&self.update);
-        self.link
-            .call(id)
-            .wait(async move { Ok(Answer::A(convert::read(&update.read().await?)?.to_string())) })
+        self.link.call(id).wait(async move {
+            let read = update.read().await?;
+            Attachments::collect(|out| convert::read(&read, out)).map(Answer::F)
+        })
     }
 
     /// Answers with true if the payload is written, and false if the update has to read again.
     ///
     /// `stored` is the payload that the update has read, whose whole floats JavaScript takes for integers.
     #[napi(catch_unwind)]
-    pub fn write(&self, id: i64, payload: String, stored: Option<String>) {
+    pub fn write(&self, id: i64, payload: Payload, stored: Option<Payload>) {
+        let (payload, stored) = (Received::new(payload), stored.map(Received::new));
         let update = Arc::clone(&self.update);
         self.link.call(id).run_json(async move {
-            let mut new = convert::value(&payload)?;
+            let mut new = payload.decode()?;
             if let Some(stored) = stored {
-                new = merge_documents(&convert::value(&stored)?, None, &new);
+                new = merge_documents(&stored.decode()?, None, &new);
             }
             Ok(update.write(new.0, &new.1).await?.is_some().into())
         });
@@ -364,11 +399,10 @@ impl Watch {
     pub fn next(&self, id: i64) -> Wait {
         let watch = self.watch.clone();
         self.link.call(id).wait(async move {
-            let json = match watch.next(None).await? {
-                Some((change, shapes)) => convert::change(&change, &shapes)?,
-                None => json!(null),
+            let Some((change, shapes)) = watch.next(None).await? else {
+                return Ok(Answer::A("null".into()));
             };
-            Ok(Answer::A(json.to_string()))
+            Attachments::collect(|out| convert::change(&change, &shapes, out)).map(Answer::F)
         })
     }
 

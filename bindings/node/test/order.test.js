@@ -36,3 +36,17 @@ test("writes of an exit handler take effect in order", async () => {
   await run(`${opening} process.on("exit", () => [1, 2, 3].forEach((n) => store.set("k", n)));`, folder);
   assert.deepEqual(await run(`${opening} console.log(String(await store.get("k")));`, folder), { code: 0, output: "3\n" });
 });
+
+test("a loop that polls a key lets timers run", async (t) => {
+  const { store } = await openStore(t, "app:cache");
+  setTimeout(() => store.set("ready", true), 5);
+  const end = Date.now() + 10_000;
+  while (!(await store.get("ready"))) assert.ok(Date.now() < end);
+});
+
+test("a read does not overtake a write to a memory store", async (t) => {
+  const { store } = await openStore(t, "app:cache");
+  for (let round = 0; round < 200; round++) {
+    assert.deepEqual(await Promise.all([store.set("k", round), store.get("k")]), [undefined, round]);
+  }
+});

@@ -102,3 +102,15 @@ test("value over the size limit is rejected, however large it is", async (t) => 
     assert.deepEqual([error.kind, error.outcome, error.details.limit], ["Invalid", "none", 2 ** 20]);
   }
 });
+
+test("bytes keep their places in answers with several values", async (t) => {
+  const { store } = await openStore(t, "app:deployments");
+  const watch = await store.watch();
+  const values = [{ value: bytes(1), more: [bytes(255)] }, "text", bytes(2, 3)];
+  await store.setMany(values.map((value, index) => [`${index}`, value]));
+  assert.deepEqual(await store.getMany(["0", "1", "2"]), values);
+  assert.deepEqual((await store.list()).items.map((it) => it.value), values);
+  assert.deepEqual((await watch.next()).value.events.map((it) => it.entry.value), values);
+  await store.update("2", (old) => old.fill(7));
+  assert.deepEqual((await store.entry("2")).value, bytes(7, 7));
+});

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
+use plimsoll::blocking::as_waiting_thread;
 use plimsoll::error::{Error, Outcome, Result};
 use plimsoll::store::explorer::Explorer;
 use plimsoll_bindings::{Owned, WakeUp};
@@ -121,7 +122,7 @@ impl Call {
         let waker = Waker::from(Arc::clone(&wake_up));
         let mut deadline = None;
         loop {
-            if let Poll::Ready(reply) = self.poll_once(&waker) {
+            if let Poll::Ready(reply) = as_waiting_thread(|| self.poll_once(&waker)) {
                 return Ok(Poll::Ready(reply));
             }
             let now = Instant::now();

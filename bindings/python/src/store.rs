@@ -80,6 +80,17 @@ impl Store {
         Call::new(&self.0, read, |py, read| results::page(py, &read.or_raise()?))
     }
 
+    /// Returns the keys of a page, and whether more follow.
+    fn keys(&self, prefix: String, after: String) -> PyResult<Call> {
+        let query = ListQuery::new().prefix(prefix).after(after).limit(usize::MAX).without_values();
+        let read = |store: StoreHandle| async move { store.list(&query).await };
+        Call::new(&self.0, read, |py, page| {
+            let page = page.or_raise()?;
+            (Vec::from_iter(page.items.iter().map(|it| it.key.as_str())), page.has_more)
+                .into_py_any(py)
+        })
+    }
+
     fn put(
         &self,
         key: &str,

@@ -93,8 +93,12 @@ class Store:
         return self.keys()
 
     def keys(self, prefix: str = "") -> Iterator[str]:
-        """Returns the keys of `items`. With this method, `dict(store)` copies the store."""
-        return (entry.key for entry in self.items(prefix))
+        """Returns the keys of `items`, without reading the values. With this method, `dict(store)` copies the store."""
+        keys, has_more = self._store.current().keys(prefix, "").wait()
+        yield from keys
+        while has_more:
+            keys, has_more = self._store.current().keys(prefix, keys[-1]).wait()
+            yield from keys
 
     def info(self) -> plimsoll.Info:
         """Returns the kind of the store, and what it supports."""
