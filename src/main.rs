@@ -14,8 +14,18 @@ struct Allocator;
 
 const LARGE_BYTES: usize = 8 << 20;
 
+fn uses_mimalloc(bytes: usize) -> bool {
+    bytes < LARGE_BYTES && !*HAS_ULIMIT
+}
+
 fn allocator_for(bytes: usize) -> &'static dyn GlobalAlloc {
-    if bytes < LARGE_BYTES && !*HAS_ULIMIT { &mimalloc::MiMalloc } else { &System }
+    if uses_mimalloc(bytes) { &mimalloc::MiMalloc } else { &System }
+}
+
+// The crate always asks for an alignment, which can take a slow path. Every block has that of a word.
+#[allow(unsafe_code, reason = "the function has no preconditions")]
+unsafe extern "C" {
+    safe fn mi_malloc(bytes: usize) -> *mut u8;
 }
 
 /// mimalloc maps at least 128 MiB at a time, and `ulimit` counts them as used. The quota assumes less.
@@ -34,6 +44,9 @@ static HAS_ULIMIT: LazyLock<bool> = LazyLock::new(|| {
 #[allow(unsafe_code, reason = "the trait is unsafe")]
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if layout.align() <= align_of::<usize>() && uses_mimalloc(layout.size()) {
+            return mi_malloc(layout.size());
+        }
         let block = unsafe { allocator_for(layout.size()).alloc(layout) };
         // Huge pages save most page faults. The advice needs an aligned start, and changes no data.
         #[cfg(target_os = "linux")]

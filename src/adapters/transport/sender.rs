@@ -105,6 +105,8 @@ impl<W: AsyncWrite + Unpin> FrameSender<W> {
 
     /// Encrypts buffered frames until there is enough data for one write to the socket.
     fn encrypt_batch(&mut self) {
+        const HEADERS_BYTES: usize = 128;
+        self.encrypted.reserve(self.plaintext.len().min(WRITE_BYTES) + HEADERS_BYTES);
         while !self.plaintext.is_empty() && self.encrypted.len() < WRITE_BYTES {
             self.encryptor.encrypt(&mut self.plaintext, &mut self.encrypted);
         }

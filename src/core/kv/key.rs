@@ -65,7 +65,7 @@ impl QualifiedKey {
     /// A valid key consists of a keyspace, a NUL byte and a key name.
     pub(crate) fn checked_text(bytes: &[u8]) -> Option<&str> {
         let text = std::str::from_utf8(bytes).ok()?;
-        let (keyspace, key) = text.split_once('\0')?;
+        let (keyspace, key) = split_at_nul(text)?;
         let is_valid = Keyspace::check(keyspace).is_ok() && Key::check(key).is_ok();
         is_valid.then_some(text)
     }
@@ -76,8 +76,14 @@ impl QualifiedKey {
 
     /// Splits the text of a qualified key into keyspace and key.
     pub(super) fn split(text: &str) -> (&str, &str) {
-        text.split_once('\0').expect("a NUL byte separates the parts")
+        split_at_nul(text).expect("a NUL byte separates the parts")
     }
+}
+
+/// A keyspace is short, so a plain loop beats the setup of `str::split_once`.
+fn split_at_nul(text: &str) -> Option<(&str, &str)> {
+    let nul = text.bytes().position(|byte| byte == 0)?;
+    Some((&text[..nul], &text[nul + 1..]))
 }
 
 impl fmt::Debug for QualifiedKey {

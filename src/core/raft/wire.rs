@@ -62,9 +62,9 @@ impl Envelope {
         match &self.body {
             Body::Raft(message) => {
                 writer.byte(BODY_RAFT);
-                message
-                    .write_to_vec(writer.as_mut_vec())
-                    .expect("a message has no required fields");
+                let mut stream = protobuf::CodedOutputStream::vec(writer.as_mut_vec());
+                let written = message.write_to_with_cached_sizes(&mut stream);
+                written.and_then(|()| stream.flush()).expect("memory takes every write");
             }
             Body::Forward { origin, command } => {
                 writer.byte(BODY_FORWARD);

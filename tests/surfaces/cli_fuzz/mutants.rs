@@ -52,7 +52,10 @@ const INVISIBLE_BUGS: [(&str, &[&str]); 5] = [
             "unresolved commands have no limit",
         ],
     ),
-    ("a client must accept an eviction at any time", &["sessions are evicted by age"]),
+    (
+        "a client must accept an eviction at any time",
+        &["sessions are evicted by age", "eviction trusts an old use"],
+    ),
     ("needs a second store with the same keys", &["listing continues into other keyspaces"]),
 ];
 
