@@ -59,7 +59,9 @@ impl SharedWatch {
     /// Returns the version after which a new watch can continue this one, also after its end.
     #[must_use]
     pub fn position(&self) -> Option<Version> {
-        self.0.state.borrow().position
+        // A quiet watch moves on with the changes of other keys.
+        let newest = self.0.watch.try_lock().ok().and_then(|watch| watch.position());
+        newest.or_else(|| self.0.state.borrow().position)
     }
 
     /// Ends the watch, and each wait for its next change.

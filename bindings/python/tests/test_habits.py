@@ -3,6 +3,7 @@
 import multiprocessing
 import os
 import pickle
+import sys
 from concurrent.futures import ProcessPoolExecutor
 from datetime import timedelta
 from pathlib import Path
@@ -80,3 +81,23 @@ def test_greenlets_wait_for_each_other(patch: str) -> None:
 def test_short_script_imports_no_dataclasses() -> None:
     code = "import plimsoll, sys; plimsoll.open_folder('d').store('s').increment('k'); print('dataclasses' in sys.modules)"
     assert python(code, "from plimsoll import *; print(Put('k', 1).key)") == "False\nk\n"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only glibc needs the trim")
+def test_memory_returns_after_deletes(tmp_path: Path) -> None:
+    def resident() -> int:
+        return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGESIZE")
+
+    with plimsoll.open_folder(tmp_path) as engine:
+        store = engine.store("s")
+        for batch in range(20):
+            store.set_many((f"{batch}:{n}", "x" * 50_000) for n in range(100))
+        goal = resident() - 50_000_000
+        assert store.delete_many(store.keys()) == 2000
+        wait_until(lambda: resident() < goal)
+
+
+def test_position_of_a_quiet_watch_follows_other_keys(tmp_path: Path) -> None:
+    with plimsoll.open_folder(tmp_path) as engine, engine.store("s").watch("quiet") as watch:
+        version = engine.store("s").put("other", 1).version
+        wait_until(lambda: watch.position == version)

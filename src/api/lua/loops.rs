@@ -12,7 +12,7 @@ use super::glue::{CHUNK_NAME, FunctionFactory};
 use super::home::Owned;
 use super::memory::CallMemory;
 use super::{integers, memory, untouched, value};
-use crate::core::types::error::{Error, Result};
+use crate::core::types::error::{Error, Outcome, Result};
 use crate::core::types::limits::VALUE_BYTES_MAX;
 use crate::core::types::value::{Encoded, Value};
 use crate::core::update::incremented;
@@ -133,6 +133,16 @@ fn increment(
     let step = step.ok_or_else(|| args::wrong_type("the step", "an integer", &by))?;
     let (options, _) = update_options(lua, &options, false)?;
     let operation = async move {
+        let is_small = |it: Option<Value>| {
+            incremented(&key, it.as_ref(), step).is_ok_and(|sum| sum.unsigned_abs() < 1 << 48)
+        };
+        if !integers::has_only_floats() || handle.get(&key).await.is_ok_and(is_small) {
+            let sum = handle.increment(&key, step, options).await?;
+            // Only another writer can have made the counter that large since the read.
+            let rounded =
+                |error: Error| Error::internal(error.message()).with_outcome(Outcome::Unknown);
+            return integers::check("the sum", sum).map(|()| sum.into()).map_err(rounded);
+        }
         // A Lua without integers must fail before the write if it would round the result.
         let add = |old: Option<Value>| {
             let sum = incremented(&key, old.as_ref(), step)?;

@@ -361,16 +361,23 @@ impl StateMachine {
     /// Returns true if a command would let the entries take more memory.
     #[cfg(feature = "raft")]
     pub(crate) fn grows_by(&self, command: &Command) -> bool {
-        // A counter grows by a few bytes at most, unless it gets its first deadline.
+        let mut put_bytes = command.action.put_bytes();
         if let Some((key, increment)) = command.action.increment()
-            && let Some(counter) = self.entries.get(key)
-            && (increment.keeps_deadline || increment.ttl.is_none() || counter.deadline().is_some())
+            && let Some(counter) = self.live_entry(key.as_bytes(), self.log_time)
         {
-            return false;
+            let Some(sum) = sum(Some(counter), increment).map(Encoded::of_integer) else {
+                return false;
+            };
+            let expires = if increment.keeps_deadline {
+                counter.deadline().is_some()
+            } else {
+                increment.ttl.is_some()
+            };
+            put_bytes = super::record::data_bytes(key.as_bytes().len(), sum.len(), expires);
         }
         let writes = command.action.writes().iter().filter(|it| !matches!(it, Write::Check { .. }));
         let replaced = writes.filter_map(|it| self.entries.get(it.key())).map(Packed::data_bytes);
-        command.action.put_bytes() > replaced.sum()
+        put_bytes > replaced.sum()
             && !command.session.is_some_and(|stamp| self.sessions.has_result(stamp))
     }
 

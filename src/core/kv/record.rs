@@ -36,7 +36,10 @@ impl Record {
     /// A decoded value points into the message or snapshot that contained it, and would keep that
     /// whole buffer in memory.
     pub(super) fn with_copied_value(self) -> Self {
-        Self { value: self.value.detached(), ..self }
+        Self {
+            value: Encoded::from_checked(bytes::Bytes::copy_from_slice(self.value.as_bytes())),
+            ..self
+        }
     }
 
     /// Returns true if the entry has not yet expired at `now`.

@@ -140,13 +140,17 @@ impl Run {
     }
 
     fn add_faults(&self, ready: &[ActorId], bounds: Bounds, moves: &mut Vec<Move>) {
+        let starts_attempt = |operation: &Operation| match operation {
+            Operation::Write(command) => command.action.increment().is_some(),
+            other => matches!(other, Operation::Read(_)),
+        };
         // An update passes an error on only after its timeout, so that takes two faults.
         let may_time_out = self.faults.iter().sum::<u32>() + 1 < bounds.faults
             && !self.rules.is_old
             && ready
                 .iter()
                 .flat_map(|id| &self.actors[*id].waits)
-                .any(|wait| wait.is_retried && matches!(wait.call.operation, Operation::Read(_)));
+                .any(|wait| wait.is_retried && starts_attempt(&wait.call.operation));
         let is_timed = self.is_timed || may_time_out;
         let ends = if bounds.without[PAUSE] { Vec::new() } else { self.ends_of_pauses(is_timed) };
         moves.extend(ends.iter().map(|at_ms| Move::Pause(None, *at_ms)));
