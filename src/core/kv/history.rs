@@ -175,6 +175,32 @@ impl History {
         self.compacted_revision = oldest.change.revision;
     }
 
+    /// Moves the keys to new memory, and changes nothing else.
+    ///
+    /// The keys of removals lie between the freed values, where each keeps a page from the system.
+    /// All of them are freed before the first is allocated again, or they would return to those gaps.
+    #[cfg(any(feature = "node", feature = "store"))]
+    pub fn move_keys(&mut self) {
+        let (mut keys, mut events, mut changes) = (String::new(), Vec::new(), Vec::new());
+        for StoredChange { change, size_bytes, hash } in std::mem::take(&mut self.changes) {
+            for KeyEvent { kind, key, record } in change.events.iter() {
+                let start = keys.len();
+                keys.push_str(key.as_str());
+                events.push((*kind, start..keys.len(), record.clone()));
+            }
+            changes.push((change.revision, change.events.len(), size_bytes, hash));
+        }
+        let mut events = events.into_iter().map(|(kind, place, record)| KeyEvent {
+            kind,
+            key: QualifiedKey::from_checked(&keys[place]),
+            record,
+        });
+        for (revision, count, size_bytes, hash) in changes {
+            let change = RevisionChange { revision, events: events.by_ref().take(count).collect() };
+            self.changes.push_back(StoredChange { change, size_bytes, hash });
+        }
+    }
+
     /// Returns the changes after `revision`, or None if the history no longer goes back that far.
     pub fn changes_after(
         &self,

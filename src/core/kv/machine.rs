@@ -294,6 +294,12 @@ impl StateMachine {
         Some(change)
     }
 
+    /// Moves what lies between deleted entries in memory. The state stays the same.
+    #[cfg(any(feature = "node", feature = "store"))]
+    pub(crate) fn defragment(&mut self) {
+        self.history.move_keys();
+    }
+
     /// Returns the earliest time at which an entry expires, or None if no entry has a deadline.
     ///
     /// The time is in the past if an entry has expired but was not removed yet.

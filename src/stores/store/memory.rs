@@ -271,7 +271,7 @@ impl MemoryStore {
         if self.watches.scan(machine) {
             self.fill_backlogs(machine);
         }
-        self.trimmer.observe(machine.data_size().0);
+        self.trimmer.observe(machine.data_size().0, || machine.defragment());
         applied.reply
     }
 

@@ -429,6 +429,12 @@ impl Node {
         &self.machine
     }
 
+    /// See [`StateMachine::defragment`].
+    #[cfg(feature = "node")]
+    pub(crate) fn defragment(&mut self) {
+        self.machine.defragment();
+    }
+
     /// Returns the last log index that the state machine has applied.
     #[must_use]
     pub const fn applied(&self) -> u64 {

@@ -375,7 +375,8 @@ impl RunningMember {
         // A snapshot keeps deleted entries in memory until it is saved.
         let usage = self.node.usage();
         if !usage.is_saving {
-            self.trimmer.observe(usage.data + self.node.quota.replica_bytes);
+            let bytes = usage.data + self.node.quota.replica_bytes;
+            self.trimmer.observe(bytes, || self.node.defragment());
         }
     }
 
