@@ -24,9 +24,9 @@ cp -r src/plimsoll "$package"
 cp "$library" "$package/_native.abi3.so"
 
 export PLIMSOLL PATH=$venv/bin:$PATH MYPY_CACHE_DIR=$venv/mypy
-ruff check --no-cache --config ../ruff.toml . ../conformance ../../examples/tickets
+ruff check --no-cache --config ../ruff.toml . ../conformance ../../benches ../../examples/tickets
 ruff format --no-cache --check --quiet . ../conformance
-mypy src/plimsoll tests bench.py cost.py ../conformance ../../examples/tickets
+mypy src/plimsoll tests ../conformance ../../benches ../../examples/tickets
 mypy --platform win32 src/plimsoll
 (cd "$venv" && stubtest plimsoll._native)
 pytest -q -p no:cacheprovider "$@"
