@@ -2,8 +2,9 @@
 
 use super::*;
 use crate::core::kv::{QualifiedKey, StateMachine};
+use crate::core::raft::quota::Quota;
 use crate::core::raft::state::SnapshotState;
-use crate::core::raft::{ClusterId, Identity, Member, Options, Quota, Request, Role};
+use crate::core::raft::{ClusterId, Identity, Member, Options, Request, Role};
 use crate::core::storage::{Recovered, StoredEntry};
 use crate::core::types::entry::Condition;
 use crate::core::types::value::Encoded;
