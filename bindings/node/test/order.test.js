@@ -50,3 +50,11 @@ test("a read does not overtake a write to a memory store", async (t) => {
     assert.deepEqual(await Promise.all([store.set("k", round), store.get("k")]), [undefined, round]);
   }
 });
+
+test("the position of a quiet watch follows other keys", { timeout: 30_000 }, async (t) => {
+  const { store } = await openStore(t, "app:deployments");
+  const watch = await store.watch({ prefix: "quiet" });
+  const { version } = await store.put("other", 1);
+  while (watch.position !== version && !t.signal.aborted) await store.get("other");
+  assert.equal(watch.position, version);
+});

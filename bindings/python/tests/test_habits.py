@@ -95,9 +95,3 @@ def test_memory_returns_after_deletes(tmp_path: Path) -> None:
         goal = resident() - 50_000_000
         assert store.delete_many(store.keys()) == 2000
         wait_until(lambda: resident() < goal)
-
-
-def test_position_of_a_quiet_watch_follows_other_keys(tmp_path: Path) -> None:
-    with plimsoll.open_folder(tmp_path) as engine, engine.store("s").watch("quiet") as watch:
-        version = engine.store("s").put("other", 1).version
-        wait_until(lambda: watch.position == version)

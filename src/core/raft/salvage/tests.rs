@@ -29,12 +29,12 @@ fn value_of(machine: &StateMachine, key: &QualifiedKey) -> Option<Encoded> {
     machine.record(key, UnixMillis(0)).map(|record| record.value.clone())
 }
 
-fn random_write(random: &mut Rng, index: u64, machine: &StateMachine) -> Write {
+fn random_write(random: &mut Rng, index: u64, machine: &StateMachine, adds: bool) -> Write {
     let key = key(random.u8(..KEYS));
     let value = Encoded::new(&format!("{index} ").repeat(random.usize(1..120)).into()).unwrap();
     let version =
         machine.stored(&key).filter(|_| random.bool()).map_or(machine.position(), |it| it.version);
-    match random.u8(..8) {
+    match random.u8(..if adds { 8 } else { 6 }) {
         6 | 7 => {
             let value = Encoded::of_integer(index.cast_signed());
             Write::Put { key, value, ttl: None, condition: Increment::condition(true) }
@@ -46,7 +46,7 @@ fn random_write(random: &mut Rng, index: u64, machine: &StateMachine) -> Write {
     }
 }
 
-fn write_folder(random: &mut Rng, first: StateMachine) -> Written {
+fn write_folder(random: &mut Rng, first: StateMachine, adds: bool) -> Written {
     let member = Member { id: RaftId(1), name: "n1".into(), address: String::new() };
     let mut state = SnapshotState::for_new_cluster(ClusterId(7), 1, 1, &[member], first);
     let (mut storage, _) = Storage::open(MemDisk::new(), OPTIONS).unwrap();
@@ -56,7 +56,7 @@ fn write_folder(random: &mut Rng, first: StateMachine) -> Written {
     for round in 0..16 {
         let mut batch = Batch { reset: (round == 0).then_some((1, 1)), ..Batch::default() };
         for index in (state.index + 1..).take(random.usize(1..=BATCH_ENTRIES_MAX)) {
-            let write = random_write(random, index, &state.machine);
+            let write = random_write(random, index, &state.machine, adds);
             let command = Command::new(Action::Write { write: write.clone(), make_room: false });
             let is_switch = state.machine.format() < SHAPES_FORMAT;
             let data = match is_switch {
@@ -121,7 +121,7 @@ fn report_and_salvage_are_true_after_damage_anywhere() {
     let mut kinds_of_loss = BTreeSet::new();
     for seed in 0..20 {
         let mut random = Rng::with_seed(seed);
-        let written = write_folder(&mut random, StateMachine::new(8));
+        let written = write_folder(&mut random, StateMachine::new(8), true);
         for (what, disk) in damaged_copies(&written.disk, &mut random) {
             let report = check_salvage(&written, &format!("{what}, seed {seed}"), disk);
             kinds_of_loss.insert((report.lost.is_empty(), report.is_end_lost));
@@ -137,8 +137,9 @@ fn report_and_salvage_are_true_after_damage_anywhere() {
     restored.skip_to_revision(1 << 50);
     // Only the log can give the restore away if that snapshot is gone without a trace.
     let mut lone_logs = 0;
-    for _ in 0..20 {
-        let written = write_folder(&mut random, restored.clone());
+    // An increment alone gives it away, so half of the logs have none.
+    for round in 0..40 {
+        let written = write_folder(&mut random, restored.clone(), round < 20);
         for (what, disk) in damaged_copies(&written.disk, &mut random) {
             let (intact, mut report) = read_intact(&disk).unwrap();
             lone_logs += usize::from(report.lost == [1..=1] && report.damaged_snapshot.is_none());
