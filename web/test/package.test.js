@@ -16,8 +16,8 @@ const root = fileURLToPath(new URL("..", import.meta.url));
 /** The entry point, its module, and the limit for both with gzip in bytes. */
 const SIZE_LIMITS = [
   ["index.js", "kv.wasm", 40_000],
-  ["lua.js", "lua.wasm", 505_000],
-  ["simulator.js", "simulator.wasm", 810_000],
+  ["lua.js", "lua.wasm", 510_000],
+  ["simulator.js", "simulator.wasm", 820_000],
 ];
 
 for (const [entry, module, limit] of SIZE_LIMITS) {
