@@ -35,7 +35,7 @@ fn listed_calls_with_versions_have_no_order_by_brute_force(count: usize) {
         "{listed} of {recorded} calls are listed"
     );
 }
-search!(listed_calls_with_versions_have_no_order_by_brute_force, 1_500, 10_000);
+search!(listed_calls_with_versions_have_no_order_by_brute_force, 2_250, 15_000);
 
 /// Returns the `history.txt` of four processes and one register, whose read `lie` may be wrong.
 fn register_history(operations: usize, lie: usize, dice: &mut Dice) -> String {

@@ -28,6 +28,10 @@ fn checkers_agree_with_an_exhaustive_search_on_small_histories(histories: u32) {
     let mut counts: BTreeMap<&str, [u32; 4]> = BTreeMap::new();
     for seed in seeds(histories.into()) {
         let found = tiny::compare(seed).unwrap_or_else(|wrong| panic!("{wrong}"));
+        // The zones know no sums, so they may miss more here. They must still report no false violation.
+        if found.has_increments {
+            continue;
+        }
         let counts = counts.entry(found.damage.unwrap_or("none")).or_default();
         let flags = [true, found.is_wrong, found.by_zones, found.by_witness];
         for (count, flag) in counts.iter_mut().zip(flags) {
@@ -45,7 +49,7 @@ fn checkers_agree_with_an_exhaustive_search_on_small_histories(histories: u32) {
     assert!(by_zones * 100 >= wrong * 95, "the zones find most: {by_zones} of {wrong}");
     assert!(counts.len() >= 7, "each damage was done: {:?}", counts.keys());
 }
-search!(checkers_agree_with_an_exhaustive_search_on_small_histories, 5_000, 100_000);
+search!(checkers_agree_with_an_exhaustive_search_on_small_histories, 7_500, 150_000);
 
 fn fast_replay_accepts_the_same_orders_as_the_specification(count: u32) {
     let mut refused = 0;
@@ -56,4 +60,4 @@ fn fast_replay_accepts_the_same_orders_as_the_specification(count: u32) {
     println!("{refused} of {count} histories are refused");
     assert!(refused >= count * 4 / 15, "enough of them are refused: {refused}");
 }
-search!(fast_replay_accepts_the_same_orders_as_the_specification, 300, 3_000);
+search!(fast_replay_accepts_the_same_orders_as_the_specification, 450, 4_500);

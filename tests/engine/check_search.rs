@@ -5,6 +5,7 @@ use plimsoll::check::search::{Limits, SearchResult, check, check_within};
 use plimsoll::check::spec::Rejection;
 use plimsoll::entry::{Condition, PutOptions, Version};
 use plimsoll::error::ErrorKind;
+use plimsoll::kv::Increment;
 use plimsoll::value::Value;
 
 use crate::helpers::histories::{Shape, generate, key, keyspace};
@@ -66,12 +67,14 @@ fn search_agrees_with_brute_force(count: u64) {
     assert!((count / 6..count * 5 / 6).contains(&wrong), "both verdicts are frequent: {wrong}");
     assert!(with_unknown > count / 3, "unknown outcomes are frequent: {with_unknown}");
 }
-search!(search_agrees_with_brute_force, 2_000, 100_000);
+search!(search_agrees_with_brute_force, 3_000, 150_000);
 
 fn search_accepts_long_correct_histories(count: u64) {
     for seed in 0..count {
-        let result = check(&generate(Shape::FULL, seed));
-        assert!(matches!(result, SearchResult::Linearizable), "seed {seed}: {result:?}");
+        for increments in [0, 20] {
+            let result = check(&generate(Shape { increments, ..Shape::FULL }, seed));
+            assert!(matches!(result, SearchResult::Linearizable), "seed {seed}: {result:?}");
+        }
     }
 }
 search!(search_accepts_long_correct_histories, 15, 100);
@@ -84,6 +87,19 @@ fn sequential_calls_take_linear_work(count: u64) {
     assert_eq!(ids, [0, count - 2, count]);
 }
 search!(sequential_calls_take_linear_work, 20_000, 1_000_000);
+
+#[test]
+fn lost_increment_is_found_with_linear_work() {
+    let options = PutOptions { ttl: None, condition: Increment::condition(true) };
+    let add = |outcome| (Request::put(key(0), Value::from(1), options), outcome);
+    let repeated =
+        Observation { value: Value::from(5_000).into(), version: version(5_001), expires_at: None };
+    let outcomes = (1..=5_000).map(entry).chain([CallResult::Ok(ReturnValue::entry(repeated))]);
+    let result = check_within(&sequential(outcomes.map(add)), LINEAR);
+    let SearchResult::Violated(violation) = result else { panic!("{result:?}") };
+    assert!(violation.explanation.contains("holds the sum of call 4999"), "{violation}");
+    assert!(violation.calls.len() <= 3, "{violation}");
+}
 
 #[test]
 fn unseen_unknown_writes_take_linear_work() {

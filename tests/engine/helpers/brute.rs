@@ -10,7 +10,7 @@ use plimsoll::check::history::{Call, CallResult, History, Observation, Request, 
 use plimsoll::check::spec::{FullKey, Rejection};
 use plimsoll::clock::UnixMillis;
 use plimsoll::entry::{
-    Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Version,
+    Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Ttl, Version,
 };
 use plimsoll::error::ErrorKind;
 use plimsoll::value::Value;
@@ -112,8 +112,41 @@ impl State {
                 let fail = |operation| attempt(&|next| next.condition_fails(call, operation));
                 operations.iter().filter_map(fail).collect()
             }
+            _ if let Some((key, _)) = call.request.increment() => {
+                let name = (call.keyspace.clone(), key.clone());
+                let anew = attempt(&|next| {
+                    next.see_present(&name).and(next.see_absent(&name)).and(next.add(call))
+                });
+                anew.into_iter().chain(attempt(&|next| next.add(call))).collect()
+            }
             _ => attempt(&|next| next.make(call)).into_iter().collect(),
         }
+    }
+
+    /// Makes an increment as the put of its sum.
+    fn add(&mut self, call: &Call) -> Possible {
+        let (key, increment) = call.request.increment()?;
+        let name = (call.keyspace.clone(), key.clone());
+        let counter = self.entries.get(&name);
+        let count = counter.map_or(Some(0), |held| held.value.as_integer());
+        let sum = count.and_then(|count| count.checked_add(increment.by));
+        let has_ttl = match (&call.outcome, counter) {
+            (CallResult::Failed(refusal), _) => {
+                only_if(sum.is_none() && refusal.kind == ErrorKind::AlreadyExists)?;
+                return refusal.current.map_or(Some(()), |current| self.see(&name, current, None));
+            }
+            _ if !increment.keeps_deadline => increment.ttl.is_some(),
+            (CallResult::Ok(ReturnValue::Entry(seen)), _) if self.rules == Rules::AnyStore => {
+                seen.expires_at.is_some()
+            }
+            (_, counter) => counter.map_or(increment.ttl.is_some(), |held| held.has_ttl),
+        };
+        let options =
+            PutOptions { ttl: Ttl::from_ms(has_ttl.into()).unwrap(), condition: Condition::None };
+        self.make(&Call {
+            request: Request::put(key.clone(), Value::from(sum?), options),
+            ..call.clone()
+        })
     }
 
     fn scope(&self, name: &FullKey) -> Scope {

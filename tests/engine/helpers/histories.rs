@@ -18,6 +18,8 @@ use plimsoll::entry::{
 };
 use plimsoll::error::ErrorKind;
 use plimsoll::keyspace::Keyspace;
+use plimsoll::kv::Increment;
+use plimsoll::value::Value;
 
 /// Random number generator (xorshift) with a seed.
 #[derive(Clone)]
@@ -55,6 +57,7 @@ pub struct Shape {
     pub keys: usize,
     pub lists: usize,
     pub transactions: usize,
+    pub increments: usize,
     /// Percentage of puts with a time to live.
     pub ttl: usize,
     /// Percentage of calls whose client does not learn the outcome.
@@ -74,6 +77,7 @@ impl Shape {
         keys: 2,
         lists: 10,
         transactions: 10,
+        increments: 0,
         ttl: 0,
         unknown: 8,
         watches: 0,
@@ -87,6 +91,7 @@ impl Shape {
         keys: 6,
         lists: 10,
         transactions: 10,
+        increments: 0,
         ttl: 25,
         unknown: 10,
         watches: 2,
@@ -210,6 +215,15 @@ impl Generator {
 
     fn request(&mut self, client: usize) -> Request {
         let key = self.key();
+        if self.shape.increments > 0 && self.dice.percent(self.shape.increments) {
+            let ttl = Ttl::from_ms(3).unwrap().filter(|_| self.dice.percent(self.shape.ttl));
+            let options =
+                PutOptions { ttl, condition: Increment::condition(self.dice.percent(50)) };
+            return match [1, 1, 1, 2, -1, 0, i64::MAX].get(self.dice.below(8)) {
+                Some(by) => Request::put(key, Value::from(*by), options),
+                None => Request::put(key, Value::from("not a counter"), PutOptions::default()),
+            };
+        }
         let choice = self.dice.below(100);
         let Shape { lists, transactions, .. } = self.shape;
         if choice < lists {
@@ -431,6 +445,10 @@ pub fn ask(spec: &mut Spec, call: &Call, now: UnixMillis) -> CallResult {
         }
         Request::List(query) => {
             CallResult::Ok(ReturnValue::page(spec.list(now, &call.keyspace, query)))
+        }
+        Request::Put(put) if let Some((_, increment)) = call.request.increment() => {
+            let added = spec.increment(now, &name(&put.key), increment);
+            added.map(observed).map_or_else(CallResult::failed, CallResult::Ok)
         }
         Request::Put(put) => {
             let options = PutOptions { ttl: put.ttl, condition: put.condition };

@@ -20,6 +20,7 @@ pub fn history(seed: u64) -> History {
         transactions: [0, 0, 40][dice.below(3)],
         ttl: [0, 0, 40][dice.below(3)],
         unknown: [0, 10, 30][dice.below(3)],
+        increments: [0, 0, 40][seed as usize / 4 % 3],
         ..Shape::TINY
     };
     let mut history = generate(shape, seed);

@@ -16,6 +16,7 @@ use crate::helpers::histories::{Dice, Shape, generate};
 #[derive(Default)]
 pub struct Found {
     pub damage: Option<&'static str>,
+    pub has_increments: bool,
     pub is_wrong: bool,
     pub by_zones: bool,
     pub by_witness: bool,
@@ -33,6 +34,7 @@ pub fn history(seed: u64) -> (History, Option<&'static str>) {
         ttl: [0, 0, 40][dice.below(3)],
         unknown: [0, 0, 20][dice.below(3)],
         advances: [0, 10][dice.below(2)],
+        increments: [0, 0, 40][seed as usize / 4 % 3],
         ..Shape::TINY
     };
     let mut history = generate(shape, seed);
@@ -72,7 +74,14 @@ pub fn compare(seed: u64) -> Result<Found, String> {
     if damage.is_none() && is_wrong {
         return explain("the undamaged history is not linearizable");
     }
-    Ok(Found { damage, is_wrong, by_zones: by_zones.is_err(), by_witness: by_witness.is_err() })
+    let has_increments = history.calls.iter().any(|call| call.request.increment().is_some());
+    Ok(Found {
+        damage,
+        has_increments,
+        is_wrong,
+        by_zones: by_zones.is_err(),
+        by_witness: by_witness.is_err(),
+    })
 }
 
 /// Returns true if the verifier accepts the recorded order, or one with a few calls exchanged.
@@ -99,7 +108,8 @@ fn some_order_is_verified(history: &History, seed: u64) -> bool {
 /// rejected.
 pub fn compare_replays(seed: u64) -> Result<bool, String> {
     let mut dice = Dice::new(seed ^ 0x00fe_dcba);
-    let mut history = generate(Shape::FULL, seed);
+    let mut history =
+        generate(Shape { increments: [0, 0, 20][seed as usize / 3 % 3], ..Shape::FULL }, seed);
     let damage = match seed % 3 {
         0 => None,
         1 => damage(&mut history, &mut dice),

@@ -46,6 +46,7 @@ fn describe_key(names: &Names, key: KeyId, slot: Slot, writer: Option<&Call>) ->
             format!("{name:?} ends with {value:?} (appended by call {id})")
         }
         (Some(_), None, _) => format!("{name:?} is absent (written by call {id}, then expired)"),
+        _ if writer.request.increment().is_some() => format!("{name:?} holds the sum of call {id}"),
         (Some(value), Some(_), Some(version)) if !names.versions_are_values => {
             format!("{name:?} holds {value:?} ({}, written by call {id})", ShortVersion(version))
         }

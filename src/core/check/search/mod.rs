@@ -8,17 +8,18 @@
 //! - A write with an unknown outcome takes effect at any time after its start, or never. A later
 //!   call may reveal its version.
 //! - An entry with a time to live may expire at any time after its write.
+//! - The result of an increment shows whether it has kept a deadline.
 //! - A rejection may omit the current version, or the number of the failed operation.
 //!
-//! The search does not check labels, expiry times, upkeep or watch deliveries. It leaves a history with
-//! increments undecided: only Plimsoll's simulators record those, and they have log positions.
+//! The search does not check labels, expiry times, upkeep or watch deliveries.
 //!
 //! `names` numbers the keys, values and versions, and `steps` translates each call into conditions
 //! and changes. `groups` separates the calls that share no keys. `walk` orders each group, with the
-//! model of the store in `state` and the cache in `visited`. `texts` computes appends. After a
-//! failure, `shrink` selects the calls that contradict each other, with their `sources`, and
-//! `explain` describes them.
+//! model of the store in `state` and the cache in `visited`. `texts` computes appends, and
+//! `counts` increments. After a failure, `shrink` selects the calls that contradict each other, with
+//! their `sources`, and `explain` describes them.
 
+mod counts;
 mod explain;
 mod groups;
 mod names;
@@ -150,10 +151,6 @@ pub(crate) fn search(
     limits: Limits,
     violations_max: usize,
 ) -> Findings {
-    if let Some((key, _)) = history.calls.iter().find_map(|call| call.request.increment()) {
-        let undecided = vec![format!("the increments of {key:?} need log positions")];
-        return Findings { undecided, ..Findings::default() };
-    }
     let mut names = Names::new(history, recorded);
     let (actions, impossible) = steps::translate(history, &mut names);
     let mut findings = Findings::default();

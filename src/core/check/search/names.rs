@@ -33,6 +33,8 @@ pub(super) struct Names<'a> {
     keys: Vec<(&'a Keyspace, &'a Key)>,
     /// Values by their encoding, or by their text if they are too large to encode.
     values: BTreeMap<Result<Bytes, String>, ValueId>,
+    /// For each value, its integer if it is one.
+    pub integers: Vec<Option<i64>>,
     versions: BTreeMap<(KeyId, SortableVersion), VersionId>,
     /// For each version, the successful write that created it.
     pub creators: Vec<Option<&'a Call>>,
@@ -62,6 +64,7 @@ impl<'a> Names<'a> {
         let mut names = Self {
             keys,
             values: BTreeMap::new(),
+            integers: Vec::new(),
             versions: BTreeMap::new(),
             creators: Vec::new(),
             versions_are_values: recorded.is_some(),
@@ -102,7 +105,10 @@ impl<'a> Names<'a> {
     pub fn value(&mut self, value: &Value) -> ValueId {
         let encoded = Encoded::new(value).map(|encoded| encoded.as_bytes().clone());
         let next = self.values.len() as ValueId;
-        *self.values.entry(encoded.map_err(|_| format!("{value:?}"))).or_insert(next)
+        *self.values.entry(encoded.map_err(|_| format!("{value:?}"))).or_insert_with(|| {
+            self.integers.push(value.as_integer());
+            next
+        })
     }
 
     pub fn version(&mut self, key: KeyId, version: Version) -> VersionId {

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::counts::sum_of;
 use super::names::{KeyId, Names, ValueId, VersionId};
 use super::steps::{Action, Step};
 
@@ -18,6 +19,7 @@ struct Changes {
     unknown: Vec<(usize, Step)>,
     /// The ends of known puts and deletes in order, each with the one so far that started last.
     replacements: Vec<(u64, usize)>,
+    has_unknown_increments: bool,
 }
 
 impl Changes {
@@ -43,6 +45,7 @@ impl<'s> Sources<'s> {
             for &step in action.steps.iter().filter(|step| step.is_change()) {
                 let changes = changes.entry(step.keys().start).or_default();
                 if action.is_unknown() {
+                    changes.has_unknown_increments |= matches!(step, Step::Add { .. });
                     changes.unknown.push((index, step));
                     continue;
                 }
@@ -78,7 +81,7 @@ impl<'s> Sources<'s> {
             steps_taken += 1;
             for (write, change) in known.map(|it| (it.0, it.1)).chain(unknown) {
                 steps_taken += 1;
-                if self.satisfies(change, condition) && self.end(write) >= replaced_at {
+                if self.satisfies(change, condition, changes) && self.end(write) >= replaced_at {
                     found.insert(write);
                 }
             }
@@ -97,7 +100,8 @@ impl<'s> Sources<'s> {
             steps_taken += 1 + changes.known.len() + changes.unknown.len();
             let known = changes.known.iter().map(|it| (it.0, it.1));
             let writes = known.chain(changes.unknown.iter().copied());
-            let fitting = writes.filter(|it| self.satisfies(it.1, condition)).map(|it| it.0);
+            let fitting =
+                writes.filter(|it| self.satisfies(it.1, condition, changes)).map(|it| it.0);
             let replaced_at = self.replaced_at(changes, start);
             let (replaced, others): (Vec<_>, Vec<_>) =
                 fitting.partition(|write| self.end(*write) < replaced_at);
@@ -144,7 +148,13 @@ impl<'s> Sources<'s> {
     }
 
     /// Returns false if the change cannot contribute to an entry that satisfies the condition.
-    fn satisfies(&self, change: Step, condition: Step) -> bool {
+    fn satisfies(&self, change: Step, condition: Step, of_key: &Changes) -> bool {
+        // Unknown increments can lead from any entry to the one that the call saw.
+        if of_key.has_unknown_increments
+            && !matches!(condition, Step::Has { version, .. } if self.has_creator(version))
+        {
+            return true;
+        }
         if let Some(recorded) = self.names.with_appends {
             let text = |id: ValueId| {
                 recorded.values.get(id as usize).and_then(|it| it.as_str()).unwrap_or_default()
@@ -162,11 +172,17 @@ impl<'s> Sources<'s> {
             };
         }
         let Step::Put { value: written, version: created, has_ttl, .. } = change else {
-            return matches!(condition, Step::Absent { .. } | Step::Lacks { .. });
+            return matches!(condition, Step::Absent { .. } | Step::Lacks { .. })
+                || matches!(condition, Step::AddsUpTo { by, sum, .. } if sum == Some(by));
         };
         match (condition, created) {
             (Step::Absent { .. }, _) => has_ttl,
             (Step::Lacks { version, .. }, _) => has_ttl || created != Some(version),
+            (Step::AddsUpTo { by, sum, .. }, _) => {
+                let integers = &self.names.integers;
+                (has_ttl && sum == Some(by))
+                    || sum_of(integers, written, by) == sum.and_then(|it| integers[it as usize])
+            }
             (Step::Has { version, .. }, Some(created)) => created == version,
             (Step::Has { version, value, .. }, None) => {
                 !self.has_creator(version) && value.is_none_or(|value| value == written)

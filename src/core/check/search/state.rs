@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use super::counts::Counts;
 use super::names::{KeyId, Names, UNSEEN, ValueId, VersionId};
 use super::steps::Step;
 use super::texts::Texts;
@@ -58,6 +59,7 @@ pub(super) struct State {
     /// Results of appends, and the version that stands for each. Empty without appends.
     texts: Texts,
     versions_by_value: BTreeMap<(KeyId, ValueId), VersionId>,
+    counts: Counts,
     /// Fingerprint of all entries.
     pub fingerprint: u128,
     /// Work done for the current group of calls.
@@ -78,6 +80,7 @@ impl State {
         Self {
             texts,
             versions_by_value,
+            counts: Counts::new(&names.integers),
             slots: vec![Slot::default(); names.key_count()],
             origins: names.creators.iter().map(origin).collect(),
             exclusions: BTreeSet::new(),
@@ -170,6 +173,18 @@ impl State {
             }
             Step::Has { key, version, value } => self.observe(key, version, value),
             Step::Lacks { key, version } => self.exclude(key, version),
+            Step::AddsUpTo { key, by, sum } => {
+                self.sum(key, by) == sum || (sum == Some(by) && self.make_absent(key))
+            }
+            Step::Add { key, by, has_ttl, keeps_deadline, after_expiry } => {
+                if after_expiry && !(self.slot(key).entry.is_some() && self.make_absent(key)) {
+                    return Err(step.keys());
+                }
+                let value = self.sum(key, by).ok_or(step.keys())?;
+                let kept = self.slot(key).entry.filter(|_| keeps_deadline);
+                let has_ttl = kept.map_or(has_ttl, |counter| counter.has_ttl);
+                return self.apply(Step::Put { key, value, version: None, has_ttl }, action);
+            }
             Step::Put { key, value, version, has_ttl } => {
                 if let Some(version) = version {
                     self.mark_used(version);
@@ -189,6 +204,11 @@ impl State {
             }
         };
         if holds { Ok(()) } else { Err(step.keys()) }
+    }
+
+    /// Returns the result of an increment. An absent key counts as 0.
+    fn sum(&mut self, key: KeyId, by: ValueId) -> Option<ValueId> {
+        self.slot(key).entry.map_or(Some(by), |counter| self.counts.add(counter.value, by))
     }
 
     fn entry_after_append(&mut self, key: KeyId, suffix: ValueId) -> Option<Entry> {

@@ -10,6 +10,7 @@ use crate::core::check::spec::Rejection;
 use crate::core::check::violation::Violation;
 use crate::core::types::entry::{Condition, Key, ListQuery, OperationResult, Page, Version};
 use crate::core::types::error::ErrorKind;
+use crate::core::types::increment::Increment;
 use crate::core::types::value::Value;
 
 /// A condition on the store, or a change of one key.
@@ -36,6 +37,12 @@ pub(super) enum Step {
         key: KeyId,
         version: VersionId,
     },
+    /// An increment of the key gives this sum, or fails if there is none.
+    AddsUpTo {
+        key: KeyId,
+        by: ValueId,
+        sum: Option<ValueId>,
+    },
     /// Writes an entry. The version is None if the client did not learn it.
     Put {
         key: KeyId,
@@ -49,6 +56,15 @@ pub(super) enum Step {
     Append {
         key: KeyId,
         suffix: ValueId,
+    },
+    /// An increment with an unknown outcome. One with a result is a condition and a put.
+    Add {
+        key: KeyId,
+        by: ValueId,
+        has_ttl: bool,
+        keeps_deadline: bool,
+        /// True if the counter expires just before, so that it starts again from 0.
+        after_expiry: bool,
     },
 }
 
@@ -66,6 +82,8 @@ impl Step {
             Self::Absent { start, end } | Self::Present { start, end } => start..end,
             Self::Has { key, .. }
             | Self::Lacks { key, .. }
+            | Self::AddsUpTo { key, .. }
+            | Self::Add { key, .. }
             | Self::Put { key, .. }
             | Self::Delete { key }
             | Self::Append { key, .. } => key..key + 1,
@@ -73,7 +91,10 @@ impl Step {
     }
 
     pub const fn is_change(self) -> bool {
-        matches!(self, Self::Put { .. } | Self::Delete { .. } | Self::Append { .. })
+        matches!(
+            self,
+            Self::Put { .. } | Self::Delete { .. } | Self::Append { .. } | Self::Add { .. }
+        )
     }
 
     pub const fn is_append(self) -> bool {
@@ -86,7 +107,8 @@ pub(super) struct Action<'a> {
     pub call: &'a Call,
     /// Conditions first, then changes. Never empty.
     pub steps: Box<[Step]>,
-    /// True if one step is enough: a transaction failed without naming the condition.
+    /// True if one step is enough: a transaction failed without naming the condition, or an
+    /// unknown increment may have followed an expiry.
     pub needs_one_step: bool,
 }
 
@@ -105,9 +127,10 @@ impl Action<'_> {
         self.steps.iter().all(|step| step.keys() == (key..key + 1)).then_some(key)
     }
 
-    /// Returns true if the action has a condition on the key, or appends to it.
+    /// Returns true if the action has a condition on the key, or appends or adds to it.
     pub fn observes(&self, key: KeyId) -> bool {
-        let depends_on_entry = |step: &&Step| !step.is_change() || step.is_append();
+        let depends_on_entry =
+            |step: &&Step| !matches!(step, Step::Put { .. } | Step::Delete { .. });
         self.steps.iter().filter(depends_on_entry).any(|step| step.keys().contains(&key))
     }
 
@@ -156,7 +179,7 @@ pub(super) fn translate<'a>(
 
 /// Makes writes equal that no call can distinguish, so that the search tries only one of them.
 fn merge_unseen(actions: &mut [Action], version_count: usize) {
-    let mut seen_values = BTreeSet::new();
+    let (mut seen_values, mut counters) = (BTreeSet::new(), BTreeSet::new());
     let mut is_version_seen = vec![false; version_count];
     for step in actions.iter().flat_map(|action| &action.steps) {
         if let Step::Has { version, .. } | Step::Lacks { version, .. } = *step {
@@ -165,10 +188,13 @@ fn merge_unseen(actions: &mut [Action], version_count: usize) {
         if let Step::Has { key, value: Some(value), .. } = *step {
             seen_values.insert((key, value));
         }
+        if let Step::AddsUpTo { key, .. } | Step::Add { key, .. } = *step {
+            counters.insert(key);
+        }
     }
     for step in actions.iter_mut().flat_map(|action| &mut action.steps) {
         if let Step::Put { key, value, version, .. } = step {
-            if !seen_values.contains(&(*key, *value)) {
+            if !seen_values.contains(&(*key, *value)) && !counters.contains(key) {
                 *value = UNSEEN;
             }
             *version = version.map(|id| if is_version_seen[id as usize] { id } else { UNSEEN });
@@ -187,6 +213,9 @@ struct Translator<'a, 'n> {
 impl Translator<'_, '_> {
     fn translate(&mut self) -> Result<(), Violation> {
         let call = self.call;
+        if let Some((key, increment)) = call.request.increment() {
+            return self.increment(key, increment);
+        }
         let operations: Vec<_> = operations_of(&call.request).collect();
         let returned = match (&call.request, &call.outcome) {
             (_, CallResult::Ok(returned)) => returned,
@@ -221,6 +250,33 @@ impl Translator<'_, '_> {
             }
             _ => self.require(false),
         }
+    }
+
+    fn increment(&mut self, name: &Key, increment: Increment) -> Result<(), Violation> {
+        let Increment { by, ttl, keeps_deadline } = increment;
+        let (key, by, has_ttl) = (self.key(name), self.names.value(&by.into()), ttl.is_some());
+        match &self.call.outcome {
+            CallResult::Unknown => {
+                let add =
+                    |after_expiry| Step::Add { key, by, has_ttl, keeps_deadline, after_expiry };
+                (self.steps, self.needs_one_step) = (vec![add(false), add(true)], true);
+            }
+            CallResult::Ok(ReturnValue::Entry(seen)) => {
+                let value = self.names.value(&seen.value);
+                let version = Some(self.create_version(key, seen.version)?);
+                let has_ttl = if keeps_deadline { seen.expires_at.is_some() } else { has_ttl };
+                self.steps.push(Step::AddsUpTo { key, by, sum: Some(value) });
+                self.steps.push(Step::Put { key, value, version, has_ttl });
+            }
+            CallResult::Failed(rejection) if rejection.kind == ErrorKind::AlreadyExists => {
+                self.steps.push(Step::AddsUpTo { key, by, sum: None });
+                if let Some(current) = rejection.current {
+                    self.expect_version(name, current, None);
+                }
+            }
+            _ => self.require(false)?,
+        }
+        Ok(())
     }
 
     fn transact(

@@ -211,7 +211,10 @@ impl<'w> Walk<'w> {
             let overwrites = |write: &Action| write.only_key() == Some(key) && !write.observes(key);
             writes.retain(|write| !overwrites(&self.actions[*write]));
         }
-        self.moves.extend(writes.into_iter().rev().map(|action| Move { action, variant: 0 }));
+        for action in writes.into_iter().rev() {
+            let variants = (0..self.actions[action].variants()).rev();
+            self.moves.extend(variants.map(|variant| Move { action, variant }));
+        }
     }
 
     /// Places a call, unless its result does not fit or the resulting state was visited before.
