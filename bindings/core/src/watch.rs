@@ -42,10 +42,9 @@ impl SharedWatch {
             _ = state.wait_for(|state| state.is_closed) => Ok(None),
             result = watch.next(timeout) => result,
         };
-        match (&result, watch.position()) {
-            (Ok(None), _) => watch.close(),
-            (_, None) => {}
-            (_, position) => self.0.state.send_modify(|state| state.position = position),
+        self.remember_position(&watch);
+        if matches!(result, Ok(None)) {
+            watch.close();
         }
         Ok(result?.map(|change| (change, watch.shapes())))
     }
@@ -60,14 +59,22 @@ impl SharedWatch {
     #[must_use]
     pub fn position(&self) -> Option<Version> {
         // A quiet watch moves on with the changes of other keys.
-        let newest = self.0.watch.try_lock().ok().and_then(|watch| watch.position());
-        newest.or_else(|| self.0.state.borrow().position)
+        if let Ok(watch) = self.0.watch.try_lock() {
+            self.remember_position(&watch);
+        }
+        self.0.state.borrow().position
+    }
+
+    fn remember_position(&self, watch: &Watch) {
+        let position = watch.position();
+        self.0.state.send_modify(|state| state.position = position.or(state.position));
     }
 
     /// Ends the watch, and each wait for its next change.
     pub fn close(&self) {
         self.0.state.send_modify(|state| state.is_closed = true);
         if let Ok(mut watch) = self.0.watch.try_lock() {
+            self.remember_position(&watch);
             watch.close();
         }
     }

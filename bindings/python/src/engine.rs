@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use plimsoll::entry::Version;
 use plimsoll::entry::{Change, Shapes};
 use plimsoll::error::Result;
 use plimsoll::store::{self, explorer::Explorer};
@@ -96,8 +97,8 @@ pub struct Watch(pub Owned<Arc<Lookahead>>);
 
 pub struct Lookahead {
     watch: SharedWatch,
-    /// Held by the call that fills `next`.
-    turn: tokio::sync::Mutex<()>,
+    /// Held by the call that fills `next`. It has the revision of the last change that was put there.
+    turn: tokio::sync::Mutex<Option<Version>>,
     next: Mutex<Option<Next>>,
 }
 
@@ -111,9 +112,12 @@ impl Lookahead {
     }
 
     async fn fill(&self) {
-        let _turn = self.turn.lock().await;
+        let mut fetched = self.turn.lock().await;
         if lock(&self.next).is_none() {
             let next = self.watch.next(None).await;
+            if let Ok(Some((change, _))) = &next {
+                *fetched = Some(change.revision);
+            }
             *lock(&self.next) = Some(next);
         }
     }
@@ -121,8 +125,12 @@ impl Lookahead {
 
 #[pymethods]
 impl Watch {
-    fn position(&self) -> PyResult<Option<String>> {
-        Ok(self.0.get().or_raise()?.0.watch.position().map(|version| version.to_string()))
+    /// Returns None while a change after the revision `delivered` may be on its way to the program.
+    fn position(&self, delivered: Option<String>) -> Option<String> {
+        let (this, _) = self.0.get().ok()?;
+        let fetched = this.turn.try_lock().ok()?;
+        let is_all_delivered = fetched.map(|revision| revision.to_string()) == delivered;
+        this.watch.position().filter(|_| is_all_delivered).map(|version| version.to_string())
     }
 
     /// Waits until there is something to take.

@@ -95,3 +95,25 @@ def test_memory_returns_after_deletes(tmp_path: Path) -> None:
         goal = resident() - 50_000_000
         assert store.delete_many(store.keys()) == 2000
         wait_until(lambda: resident() < goal)
+
+
+def test_position_of_a_quiet_watch_follows_other_keys(tmp_path: Path) -> None:
+    with plimsoll.open_folder(tmp_path) as engine, engine.store("s").watch("quiet") as watch:
+        version = engine.store("s").put("other", 1).version
+        wait_until(lambda: watch.position == version)
+    assert watch.position == version
+
+
+@pytest.mark.parametrize("is_fetched", [False, True])
+def test_position_skips_no_undelivered_change(tmp_path: Path, is_fetched: bool) -> None:
+    with plimsoll.open_folder(tmp_path) as engine:
+        store = engine.store("s")
+        with store.watch("quiet") as watch:
+            versions = [store.put(key, 1).version for key in ("quiet", "other", "quiet", "other")]
+            assert watch.next(10).revision == versions[0]
+            if is_fetched:
+                # An interrupted wait leaves the change in the watch.
+                watch._native.ready(10).wait()
+            before_closing = watch.position
+        for position in (before_closing, watch.position):
+            assert store.watch("quiet", after=position).next(10).revision == versions[2]

@@ -145,11 +145,13 @@ class BaseWatch:
     def __init__(self, native: _native.Watch, engine: ProcessEngine) -> None:
         self._native = native
         self._keeps_open = engine
-        self._position = native.position()
+        self._delivered: str | None = None
+        self._position = native.position(None)
 
     @property
     def position(self) -> str | None:
         """The version after which a new watch continues this one, also after an error."""
+        self._position = self._native.position(self._delivered) or self._position
         return self._position
 
     def close(self) -> None:
@@ -158,7 +160,7 @@ class BaseWatch:
 
     def _deliver(self, change: "plimsoll.Change | None") -> "plimsoll.Change | None":
         if change:
-            self._position = change.revision
+            self._position = self._delivered = change.revision
         return change
 
 
