@@ -20,6 +20,20 @@ function encode(value) {
   return encoder.attachments.length === 0 ? json : { json, attachments: encoder.attachments };
 }
 
+/**
+ * Returns true if an array looks empty only because it has lost its buffer.
+ *
+ * @param {Uint8Array} bytes
+ */
+function isDetached(bytes) {
+  try {
+    bytes.at(0);
+    return false;
+  } catch {
+    return true;
+  }
+}
+
 class Encoder {
   /** @type {Buffer[]} Copies of the bytes in the value. */
   attachments = [];
@@ -48,6 +62,7 @@ class Encoder {
       case "string":
         return JSON.stringify(this.#text(value));
       case "Uint8Array":
+        if (value.length === 0 && isDetached(value)) throw this.#error("its buffer was transferred; store the bytes first");
         this.#count(value.length);
         return `{"${TAG}":"bytes","at":${this.attachments.push(Buffer.from(value)) - 1}}`;
       case "Array":

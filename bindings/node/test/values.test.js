@@ -67,6 +67,8 @@ test("value that can't be kept is rejected with its path and type", async (t) =>
   const { store } = await openStore(t);
   const cycle = { list: [] };
   cycle.list.push(cycle);
+  const transferred = new Uint8Array(8);
+  structuredClone(transferred, { transfer: [transferred.buffer] });
   for (const [value, message] of [
     [null, /^value: null can't be stored/],
     [undefined, /^value: undefined can't be stored/],
@@ -78,6 +80,7 @@ test("value that can't be kept is rejected with its path and type", async (t) =>
     [Promise.resolve(1), /the type Promise can't/],
     [new Set(), /the type Set can't/],
     [new Float32Array(1), /the type Float32Array can't/],
+    [{ file: transferred }, /^value\.file: its buffer was transferred/],
     [{ [Symbol()]: 1 }, /symbol/],
     [new Map([["a", 1]]), /use Object.fromEntries/],
     [new Map([[1, 1], [1n, 2]]), /two keys/],
