@@ -38,9 +38,12 @@
 mod decode;
 mod error;
 mod greeting;
+mod half;
 mod handshake;
 pub(crate) mod local;
 mod names;
+#[cfg(all(target_os = "linux", not(madsim)))]
+mod quiet;
 mod receiver;
 mod record;
 mod secret;

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::decode::FrameDecoder;
 use super::error::TransportError;
+use super::half::Half;
 use super::record::Decryptor;
 use crate::adapters::fork::Mark;
 use crate::core::types::limits::FRAME_BYTES_MAX;
@@ -29,7 +30,7 @@ const SLOW_AFTER: Duration = Duration::from_millis(100);
 pub struct FrameReceiver<R = ReadHalf<TcpStream>> {
     /// Mark of the socket. It comes first, so that it is dropped while the socket is open.
     pub(crate) mark: Option<Mark>,
-    reader: R,
+    pub(super) reader: Half<R>,
     decryptor: Decryptor,
     /// Newest format version that both sides of the connection know.
     pub(crate) format: u8,
@@ -67,7 +68,7 @@ impl<R: AsyncRead + Unpin> FrameReceiver<R> {
     pub(super) fn new(reader: R, decryptor: Decryptor, format: u8) -> Self {
         Self {
             mark: None,
-            reader,
+            reader: Half::Plain(reader),
             decryptor,
             format,
             input: BytesMut::new(),

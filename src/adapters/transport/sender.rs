@@ -10,6 +10,7 @@ use tokio::net::TcpStream;
 
 use super::decode::PREFIX_BYTES;
 use super::error::TransportError;
+use super::half::Half;
 use super::record::Encryptor;
 use crate::core::types::limits::FRAME_BYTES_MAX;
 
@@ -19,7 +20,7 @@ const WRITE_BYTES: usize = 192 << 10;
 /// Sends frames to the peer of a [`Connection`](super::Connection).
 #[derive(Debug)]
 pub struct FrameSender<W = WriteHalf<TcpStream>> {
-    writer: W,
+    pub(super) writer: Half<W>,
     encryptor: Encryptor,
     /// Frames that are not encrypted yet.
     plaintext: BytesMut,
@@ -31,7 +32,7 @@ pub struct FrameSender<W = WriteHalf<TcpStream>> {
 impl<W: AsyncWrite + Unpin> FrameSender<W> {
     pub(super) fn new(writer: W, encryptor: Encryptor) -> Self {
         Self {
-            writer,
+            writer: Half::Plain(writer),
             encryptor,
             plaintext: BytesMut::new(),
             encrypted: BytesMut::new(),

@@ -61,7 +61,7 @@ pub(crate) async fn connect(
         let (reader, writer) = split(stream);
         let connection =
             handshake::initiate_for_format(format, reader, writer, &secret, greeting, timeout);
-        Ok(connection.await?.marked(file))
+        established(connection.await?, file)
     };
     match connect_in(NEWEST_FORMAT).await {
         Err(TransportError::Version { peer }) if peer < NEWEST_FORMAT => connect_in(peer).await,
@@ -100,7 +100,27 @@ pub(crate) async fn accept(
     #[cfg(simulated)]
     let file = crate::adapters::system::current().map_or(file, |it| it.client_of(&stream));
     let (reader, writer) = split(stream);
-    Ok(handshake::respond(reader, writer, &secret, greeting, timeout).await?.marked(file))
+    established(handshake::respond(reader, writer, &secret, greeting, timeout).await?, file)
+}
+
+fn established(connection: Connection, file: i32) -> Result<Connection, TransportError> {
+    #[cfg(all(target_os = "linux", not(madsim)))]
+    let connection = quieten(connection).map_err(|error| TransportError::broken(&error))?;
+    Ok(connection.marked(file))
+}
+
+#[cfg(all(target_os = "linux", not(madsim)))]
+fn quieten(mut connection: Connection) -> std::io::Result<Connection> {
+    use super::half::Half;
+    let (Half::Plain(reader), Half::Plain(writer)) =
+        (connection.receiver.reader, connection.sender.writer)
+    else {
+        unreachable!("a handshake returns a plain socket")
+    };
+    let socket = super::quiet::QuietSocket::new(reader.unsplit(writer))?;
+    connection.receiver.reader = Half::Quiet(socket.clone());
+    connection.sender.writer = Half::Quiet(socket);
+    Ok(connection)
 }
 
 #[cfg(all(unix, not(madsim)))]
@@ -279,5 +299,56 @@ mod system {
 
     pub(super) async fn dial(_: &Path) -> io::Result<Stream> {
         Err(io::ErrorKind::Unsupported.into())
+    }
+}
+
+#[cfg(test)]
+#[cfg(all(target_os = "linux", not(madsim)))]
+mod tests {
+    use std::time::Duration;
+
+    use super::{Greeting, Listener, accept, connect};
+    use crate::adapters::transport::Role;
+
+    /// Returns true if a frame that fills the socket gets there and back, while the reader waits in a task of its own.
+    async fn long_frame_returns(limit: Duration) -> bool {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("socket");
+        let listener = Listener::bind(&path, folder.path()).unwrap();
+        let (name, address, patience) = ("test".to_owned(), String::new(), Duration::from_secs(60));
+        let greeting = Greeting { role: Role::Client, cluster: None, id: None, name, address };
+        let accepted =
+            async { accept(listener.accept().await.unwrap(), &greeting, patience).await };
+        let (mut near, mut far) =
+            tokio::try_join!(connect(&path, &greeting, patience), accepted).unwrap();
+
+        let reader =
+            tokio::spawn(
+                async move { (near.receiver.receive().await, near.receiver.receive().await) },
+            );
+        tokio::task::yield_now().await;
+        let frame: Vec<u8> = (0..250_000u32).flat_map(u32::to_le_bytes).collect();
+        near.sender.push(&frame).unwrap();
+        tokio::spawn(near.sender.finish());
+        tokio::spawn(async move {
+            far.sender.push(&far.receiver.receive().await?.unwrap())?;
+            far.sender.finish().await
+        });
+        let received = tokio::time::timeout(limit, reader).await;
+        matches!(received, Ok(Ok((Ok(Some(echo)), Ok(None)))) if echo == frame)
+    }
+
+    #[tokio::test]
+    async fn full_socket_goes_on_in_both_directions() {
+        assert!(long_frame_returns(Duration::from_secs(60)).await);
+    }
+
+    #[cfg(deliberate_bugs)]
+    #[tokio::test]
+    async fn every_mutant_of_the_socket_is_caught() {
+        for name in crate::mutant::SOCKET {
+            crate::mutant::set(Some(name));
+            assert!(!long_frame_returns(Duration::from_secs(5)).await, "{name}");
+        }
     }
 }
