@@ -110,10 +110,10 @@ def test_position_skips_no_undelivered_change(tmp_path: Path, is_fetched: bool) 
         store = engine.store("s")
         with store.watch("quiet") as watch:
             versions = [store.put(key, 1).version for key in ("quiet", "other", "quiet", "other")]
-            assert watch.next(10).revision == versions[0]
+            assert (change := watch.next(10)) and change.revision == versions[0]
             if is_fetched:
                 # An interrupted wait leaves the change in the watch.
                 watch._native.ready(10).wait()
             before_closing = watch.position
         for position in (before_closing, watch.position):
-            assert store.watch("quiet", after=position).next(10).revision == versions[2]
+            assert (change := store.watch("quiet", after=position).next(10)) and change.revision == versions[2]
