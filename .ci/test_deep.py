@@ -19,7 +19,7 @@ STEPS = """#!/bin/sh
 class Deep(unittest.TestCase):
     def setUp(self):
         self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        for folder in [".ci", "docs", "models", "src", "target"]:
+        for folder in [".ci", "docs", "models", "src", "src/core", "src/tools", "target"]:
             (self.root / folder).mkdir()
         shutil.copy(Path(__file__).with_name("deep"), self.root / ".ci")
         (self.root / ".ci/deep-steps").write_text(STEPS)
@@ -51,6 +51,13 @@ class Deep(unittest.TestCase):
         self.assertEqual(self.deep(), (0, set()))
         self.commit("models/lib.rs")
         self.assertEqual(self.deep(), (0, {"models", "searches", "bugs", "upgrade"}))
+
+    def test_models_are_outdated_by_the_core_but_not_by_the_command_line(self):
+        self.deep("models")
+        for path, result in [("src/tools/cli.rs", "passed"), ("src/core/kv.rs", "passed, outdated")]:
+            self.commit(path)
+            self.deep("page")
+            self.assertRegex((self.root / "docs/verification.md").read_text(), rf"`models-1`.*\| {result} \|")
 
     def test_each_search_takes_new_seeds_unless_one_is_given(self):
         self.deep("programs")
