@@ -96,6 +96,43 @@ fn running_node_is_removed_with_a_warning_and_is_not_ready() {
     prints(&processes, 0, &["status"], "1 of 1");
 }
 
+/// Stops a node while a client writes to it. Returns the keys that it has acknowledged.
+fn stop_under_writes(processes: &mut Processes, node: usize, prefix: &str) -> Vec<String> {
+    prints(processes, node, &["set", "crdt:sessions", "first", "1"], "true");
+    let mut keys = Vec::new();
+    for key in (0..1_000).map(|number| format!("{prefix}{number}")) {
+        if keys.len() == 5 {
+            processes.signal(node, Signal::TERM);
+        }
+        if !processes.cli_at([node], &["set", "crdt:sessions", &key, "kept"]).0 {
+            break;
+        }
+        keys.push(key);
+    }
+    assert!(processes.ended(node).0.success());
+    keys
+}
+
+/// Follows "Remove a node" of `docs/operations.md`, for one of three voters and then for one of two.
+#[test]
+fn steps_of_the_manual_remove_two_nodes_and_lose_no_write() {
+    let mut processes = cluster(Processes::made());
+    let mut keys = stop_under_writes(&mut processes, 2, "third");
+    prints(&processes, 0, &["member", "remove", "n3"], "done");
+
+    keys.extend(stop_under_writes(&mut processes, 1, "voter"));
+    processes.edit(1, |line| line.replace("  raft:", "  raft:\n    eligible: false"));
+    processes.run(1);
+    prints(&processes, 0, &["member", "list"], "learner");
+    keys.extend(stop_under_writes(&mut processes, 1, "learner"));
+    prints(&processes, 0, &["member", "remove", "n2"], "done");
+
+    readyz_says(&processes, 0, "200 OK");
+    for key in &keys {
+        prints(&processes, 0, &["get", "crdt:sessions", key], "kept");
+    }
+}
+
 #[test]
 fn ending_program_serves_other_processes_and_counts_its_unconfirmed_writes() {
     let mut processes = cluster(Processes::made());
