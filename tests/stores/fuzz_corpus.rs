@@ -86,6 +86,15 @@ fn salvage() {
     run("salvage", targets::salvage::run);
 }
 
+#[cfg(deliberate_bugs)]
+#[test]
+fn salvage_finds_the_mutants_that_drop_a_batch() {
+    for bug in ["valid tail is dropped", "damaged batch is dropped as incomplete"] {
+        let check = || catch_unwind(salvage);
+        assert!(crate::support::mutants::with(Some(bug), check).is_err(), "{bug}");
+    }
+}
+
 #[test]
 fn storage() {
     run("storage", targets::storage::run);
