@@ -3,8 +3,8 @@
 //! A leader also receives the forwarded requests and chunks, and must not stop. It receives no
 //! messages of raft-rs, which trusts its peers and panics if one of them lies.
 
+use bytes::Bytes;
 use plimsoll::clock::UnixMillis;
-use plimsoll::node::assert_frame_round_trips;
 use plimsoll::raft::{
     Body, ClusterId, Envelope, Identity, Member, Node, Now, Options, RaftId, first_snapshot,
 };
@@ -19,28 +19,29 @@ const NOW: Now = Now { monotonic_ms: 0, wall: UnixMillis(1_000) };
 pub fn run(data: &[u8]) {
     let mut leader = None;
     for frame in parts(data).filter(|frame| !frame.is_empty()) {
-        match Envelope::decode(frame.slice(1..)) {
-            Ok(envelope) if matches!(envelope.body, Body::Raft(_)) => {
-                assert_raft_message_round_trips(frame[0], &envelope);
-            }
-            Ok(envelope) => {
-                assert_frame_round_trips(frame);
-                let leader = leader.get_or_insert_with(elect);
-                leader.handle_message(Envelope { to: LEADER, cluster: CLUSTER, ..envelope }, NOW);
-                tick(leader);
-            }
-            Err(_) => assert_frame_round_trips(frame),
+        plimsoll::node::assert_frame_round_trips(with_one_snapshot(&frame));
+        if let Ok(envelope) = Envelope::decode(frame.slice(1..))
+            && !matches!(envelope.body, Body::Raft(_))
+        {
+            let leader = leader.get_or_insert_with(elect);
+            leader.handle_message(Envelope { to: LEADER, cluster: CLUSTER, ..envelope }, NOW);
+            tick(leader);
         }
     }
 }
 
-/// Compares the printed fields, and uses `==` only after the message has been encoded once.
+/// Encodes a frame with a snapshot anew, and checks that its known fields stay the same.
 ///
-/// If a field occurs twice, protobuf leaves an empty map of unknown fields, which `==` tells from no map.
-fn assert_raft_message_round_trips(kind: u8, envelope: &Envelope) {
-    let encoded = envelope.encode();
-    assert_frame_round_trips([&[kind], &encoded[..]].concat().into());
-    assert_eq!(format!("{:?}", Envelope::decode(encoded).unwrap()), format!("{envelope:?}"));
+/// If the snapshot occurs twice, protobuf leaves an empty map of unknown fields, which `==` tells from no map.
+fn with_one_snapshot(frame: &Bytes) -> Bytes {
+    match Envelope::decode(frame.slice(1..)) {
+        Ok(envelope) if matches!(&envelope.body, Body::Raft(it) if it.has_snapshot()) => {
+            let decoded = Envelope::decode(envelope.encode()).unwrap();
+            assert_eq!(format!("{decoded:?}"), format!("{envelope:?}"));
+            [frame.slice(..1), envelope.encode()].concat().into()
+        }
+        _ => frame.clone(),
+    }
 }
 
 fn elect() -> Node {
