@@ -30,6 +30,9 @@ pub fn run(data: &[u8]) {
 
 const NODES: u64 = 3;
 
+/// Longest average chain of messages that answer each other.
+const MESSAGES_PER_CAUSE_MAX: usize = 100;
+
 struct Nodes {
     nodes: Vec<Node>,
     starts: u64,
@@ -115,7 +118,9 @@ impl Nodes {
             let now = self.now();
             self.nodes.iter_mut().for_each(|node| node.tick(now));
             self.collect();
+            let mut allowed = 0..self.under_way.len() * MESSAGES_PER_CAUSE_MAX;
             while let Some((to, bytes)) = self.under_way.pop() {
+                allowed.next().expect("nodes fall silent while no time passes");
                 self.nodes[to].handle(bytes, now).expect("nodes send messages only");
                 self.collect();
             }

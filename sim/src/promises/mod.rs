@@ -84,8 +84,8 @@ pub(crate) use replicas::rejected_write_has_no_effect::{PutResults, ValueId};
 pub(crate) use replicas::seen_after_healing::{SEEN_AFTER_HEALING, check_sees_members};
 pub(crate) use replicas::serves_after_healing::AVAILABLE_AFTER_HEALING;
 pub(crate) use replicas::{
-    MembersAndClocks, NO_EARLY_CRDT_EXPIRY, REJECTION_IS_JUSTIFIED, ReplicaChanges,
-    UNJOINED_REPLICA_IGNORES_PUSHES, WriteLog,
+    EXCHANGES_ARE_PACED, MembersAndClocks, NO_EARLY_CRDT_EXPIRY, REJECTION_IS_JUSTIFIED,
+    ReplicaChanges, UNJOINED_REPLICA_IGNORES_PUSHES, WriteLog,
 };
 
 pub(crate) use temporary_errors_end::{
@@ -231,6 +231,7 @@ pub const PROMISES: &[Promise] = &[
     replicas::deletes_are_known::NO_DELETE_IS_MISSED,
     replicas::assumed_coverage_is_right::REPLICATION_IS_NOT_OVERESTIMATED,
     UNJOINED_REPLICA_IGNORES_PUSHES,
+    EXCHANGES_ARE_PACED,
     replicas::nothing_from_the_future::NOTHING_FROM_THE_FUTURE,
     replicas::equal_coverage::SAME_WRITES_SAME_VALUES,
     replicas::acknowledged_is_kept::ACKNOWLEDGED_WRITE_IS_KEPT,

@@ -161,10 +161,8 @@ impl Disseminator {
             self.pusher.schedule_sending_all_write_ids();
         }
 
-        // A new replica keeps fetching until it has enough data to join the cluster. While
-        // that needs an absent member, one fetch in each round is enough.
-        if !self.replica.has_joined() && !matches!(self.copy_state, CopyState::WaitsFor { .. }) {
-            self.fetcher.fetch_missing_writes(&mut self.replica, context);
+        if !self.replica.has_joined() {
+            self.fetcher.continue_joining(fetch.source, &mut self.replica, context);
         }
     }
 

@@ -31,6 +31,17 @@ pub(super) struct Fetcher {
     avoided_until_ms: BTreeMap<MemberId, u64>,
     /// True if the replica has just started, and has not asked any member for missing writes yet.
     needs_initial_fetch: bool,
+    /// Members whose data was not enough for the replica to join the cluster.
+    answers: BTreeMap<MemberId, Answer>,
+}
+
+/// How far a joining replica has got with a member. It asks the members in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Answer {
+    Missing,
+    /// Another member has given its first answer since, so joining needs a second one.
+    Outdated,
+    Current,
 }
 
 /// A delayed request for missing writes, to be sent to a member that is ahead of this replica.
@@ -51,6 +62,7 @@ impl Fetcher {
             scheduled: None,
             avoided_until_ms: BTreeMap::new(),
             needs_initial_fetch: true,
+            answers: BTreeMap::new(),
         }
     }
 
@@ -130,11 +142,43 @@ impl Fetcher {
         }
     }
 
+    /// Asks the next member at once, after a fetch from `source` has not let the replica join.
+    ///
+    /// Once all responsive members have answered, the replica waits for an absent member or for a
+    /// clock. That can take hours, so it then fetches only once in each gossip round.
+    pub fn continue_joining(
+        &mut self,
+        source: MemberId,
+        replica: &mut Replica,
+        context: &mut CallContext<'_>,
+    ) {
+        if !self.answers.contains_key(&source) {
+            self.answers.values_mut().for_each(|answer| *answer = Answer::Outdated);
+        }
+        self.answers.insert(source, Answer::Current);
+
+        let members = context.live_members.iter().filter(|id| self.is_responsive(**id, context));
+        let next = members.map(|id| (*self.answers.get(id).unwrap_or(&Answer::Missing), *id)).min();
+        if let Some((Answer::Missing | Answer::Outdated, member)) = next {
+            self.start_fetch(member, replica, context);
+        }
+    }
+
     fn start_fetch_if_needed(&mut self, replica: &mut Replica, context: &mut CallContext<'_>) {
         let now_ms = context.now.monotonic_ms;
         self.avoided_until_ms.retain(|_, until_ms| now_ms < *until_ms);
 
         let Some(source) = self.choose_source(replica, context) else { return };
+        self.start_fetch(source, replica, context);
+    }
+
+    fn start_fetch(
+        &mut self,
+        source: MemberId,
+        replica: &mut Replica,
+        context: &mut CallContext<'_>,
+    ) {
+        let now_ms = context.now.monotonic_ms;
         self.pending = Some(PendingFetch::new(source, replica.received_writes().clone(), now_ms));
         context.send(replica.start_exchange(source, context.now));
     }

@@ -78,6 +78,13 @@ pub(crate) const UNJOINED_REPLICA_IGNORES_PUSHES: Promise = Promise {
     sentence: "a replica that has not joined accepts only writes that it has requested",
 };
 
+/// Without it, a replica that can't join could fill the network with its requests.
+/// `sim/src/world/replicas/drive.rs` counts the exchanges.
+pub(crate) const EXCHANGES_ARE_PACED: Promise = Promise {
+    name: "exchanges are paced",
+    sentence: "between two ticks, a replica starts at most four exchanges for each node",
+};
+
 /// Records all client writes to a cluster's CRDT replicas, and checks the replicas against them.
 #[derive(Debug)]
 pub(crate) struct WriteLog {

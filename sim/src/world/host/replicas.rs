@@ -118,6 +118,7 @@ pub(crate) struct ReplicaCounters {
     pub rejected_future_writes: u64,
     /// Number of the replica's latest anti-entropy exchange with a peer, or 0 before the first.
     pub exchange_number: u64,
+    pub exchanges_since_tick: u32,
 }
 
 /// Write that a node has accepted, but not yet acknowledged to the client.

@@ -5,11 +5,11 @@
 //! simulated time.
 
 use plimsoll::clock::Now;
-use plimsoll::gossip::Node;
+use plimsoll::gossip::{Node, ReplicaKind};
 
 use super::ReplicaPart;
 use crate::names::NodeName;
-use crate::promises::{TEMPORARY_ERRORS_END, Violation};
+use crate::promises::{EXCHANGES_ARE_PACED, TEMPORARY_ERRORS_END, Violation};
 use crate::world::events::{Event, ReplicaProcessEvent};
 
 impl ReplicaPart<'_> {
@@ -65,6 +65,20 @@ impl ReplicaPart<'_> {
             .push(due_us, Event::Process(self.run.current_process(host.index), tick.into()));
     }
 
+    /// Checks the number of exchanges since the last tick, and begins a new count.
+    fn check_pace_of_exchanges(&mut self, host_index: u8) -> Result<(), Violation> {
+        for kind in [ReplicaKind::Volatile, ReplicaKind::Durable] {
+            let counters = self.hosts[host_index].counters_mut(kind);
+            let count = std::mem::take(&mut counters.exchanges_since_tick);
+            if count > 4 * u32::from(self.hosts.count()) {
+                let (kind, node) = (kind.as_str(), NodeName(host_index));
+                let details = format!("the {kind} replica of {node} has started {count} exchanges");
+                return Err(EXCHANGES_ARE_PACED.broken(details));
+            }
+        }
+        Ok(())
+    }
+
     /// Fires a node's expired timers.
     pub(super) fn tick_replicas(
         &mut self,
@@ -82,6 +96,7 @@ impl ReplicaPart<'_> {
         host.replicas.next_tick.due_us = None;
         self.run.trace_tick(host_index);
 
+        self.check_pace_of_exchanges(host_index)?;
         self.call_replicas(host_index, Node::tick)?;
         self.time_out_pending_writes(host_index);
 

@@ -43,6 +43,8 @@ impl ReplicaPart<'_> {
         // replica starts a new one.
         let requesting_host = &mut self.hosts[request.sender()];
         let counters = requesting_host.counters_mut(request.replica_kind());
+        counters.exchanges_since_tick +=
+            u32::from(counters.exchange_number != request.header.exchange_number);
         counters.exchange_number = request.header.exchange_number;
 
         if request.coverage_flags.requests_key_hashes {
