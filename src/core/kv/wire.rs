@@ -279,7 +279,11 @@ pub fn encode_result(writer: &mut Writer, result: &CommandResult) {
 pub fn decode_result(reader: &mut Reader) -> Decoded<CommandResult> {
     Ok(match reader.byte("a reply")? {
         RESULT_WRITTEN => CommandResult::Written(decode_write_result(reader)?),
-        RESULT_TRANSACTED => CommandResult::Transacted(decode_write_results(reader)?),
+        RESULT_TRANSACTED => match CommandResult::Transacted(decode_write_results(reader)?) {
+            // The revision 0 would turn the result into that of an increment.
+            result if result.sum().is_some() => return Err(reader.expected("a revision above 0")),
+            result => result,
+        },
         RESULT_INCREMENTED => {
             CommandResult::incremented(decode_write_result(reader)?, reader.signed("a sum")?)
         }
