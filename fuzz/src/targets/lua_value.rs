@@ -251,6 +251,10 @@ async fn json_text(host: &Host, text: &[u8]) {
     );
     let answer = host.show(&source).await;
     match json::parse(text) {
+        Err(error) if json::check(text).is_ok() => {
+            assert!(error.to_string().contains("number out of range"), "{error}: {source}");
+            huge_number(host, text).await;
+        }
         Err(_) => assert_eq!(answer, "refused", "{source}"),
         Ok(None) => assert_eq!(answer, "null", "{source}"),
         Ok(Some(value)) if Encoded::new(&value).is_ok() => {
@@ -259,6 +263,19 @@ async fn json_text(host: &Host, text: &[u8]) {
         }
         Ok(Some(_)) => assert_eq!(answer, "too much", "{source}"),
     }
+}
+
+/// Checks JSON with a number like 1e400, which only Lua decodes: to infinity, whose digits a table keeps.
+async fn huge_number(host: &Host, text: &[u8]) {
+    let source = format!(
+        "local text = {}
+        local value = json.decode(text)
+        if type(value) == 'number' then return value == tonumber(text) end
+        local encoded = json.encode(value)
+        return json.encode(json.decode(encoded)) == encoded",
+        string_expression(text)
+    );
+    assert_eq!(host.show(&source).await, "true", "{source}");
 }
 
 /// Minimum encoded size of a table: a tag and two counts.
