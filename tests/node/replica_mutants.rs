@@ -15,8 +15,7 @@ fn run(trial: impl Future<Output = ()>) -> bool {
 }
 
 fn first_failure() -> Option<String> {
-    // A slow restart can outlast the step of the clock, and hide the bug.
-    if (0..3).any(|_| run(replicas::crash_and_set_back())) {
+    if run(replicas::crash_and_set_back()) {
         return Some("a crash and a clock that is set back".to_owned());
     }
     if run(replicas::fail_disk("sync")) {

@@ -391,7 +391,7 @@ async fn node_without_a_replica_disk_rejects_crdt_calls() {
 async fn closed_or_dropped_node_releases_its_disks() {
     for closes in [true, false] {
         let (raft, crdt) = (Lent::default(), Lent::default());
-        let node = open_on(&raft, &crdt, 0).await.unwrap();
+        let node = open_on(&raft, &crdt).await.unwrap();
         let handle = node.handle().clone();
         joined(&handle).await;
         put(handle.crdt(), ReplicaKind::Durable, "k", "v").await.unwrap();
@@ -501,7 +501,7 @@ async fn restart_restores_replicas_from_a_snapshot_and_a_log() {
         let names = plimsoll::storage::Disk::names(&crdt).unwrap();
         names.into_iter().filter(|name| name.starts_with("snapshot")).collect::<Vec<_>>()
     };
-    let node = open_on(&raft, &crdt, 0).await.unwrap();
+    let node = open_on(&raft, &crdt).await.unwrap();
     joined(node.handle()).await;
     let first = snapshots();
     let large = |number: usize| format!("{number} {}", "x".repeat(100 << 10));
@@ -514,7 +514,7 @@ async fn restart_restores_replicas_from_a_snapshot_and_a_log() {
     drop(node);
     released([&raft, &crdt]).await;
     crdt.0.lock().unwrap().lose_unsynced();
-    let node = open_on(&raft, &crdt, 0).await.unwrap();
+    let node = open_on(&raft, &crdt).await.unwrap();
     joined(node.handle()).await;
     for number in 110..120 {
         let kept =

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use plimsoll::clock::{Clock, ManualClock, UnixMillis};
 use plimsoll::entry::Key;
 use plimsoll::error::{ErrorKind, Outcome, Result};
 use plimsoll::gossip::ReplicaKind;
@@ -54,13 +55,13 @@ pub fn alone() -> NodeOptions {
 pub const LARGE_RECORD: usize = 32 << 10;
 
 /// Opens a single node on in-memory disks, which survive the node.
-pub async fn open_on(raft: &Lent, crdt: &Lent, clock_ms: i64) -> Result<ClusterNode> {
+pub async fn open_on(raft: &Lent, crdt: &Lent) -> Result<ClusterNode> {
+    open_with_clock(raft, crdt, Arc::new(Wall(0))).await
+}
+
+async fn open_with_clock(raft: &Lent, crdt: &Lent, clock: Arc<dyn Clock>) -> Result<ClusterNode> {
     let disks = Disks { raft: raft.clone(), crdt: Some(crdt.clone()) };
-    let options = NodeOptions {
-        clock: Arc::new(Wall(clock_ms)),
-        crdt_snapshot_bytes_min: LARGE_RECORD as u64,
-        ..alone()
-    };
+    let options = NodeOptions { clock, crdt_snapshot_bytes_min: LARGE_RECORD as u64, ..alone() };
     ClusterNode::open_on(disks, options, RandomNumbers::from_system()).await
 }
 
@@ -74,7 +75,7 @@ pub async fn released(disks: [&Lent; 2]) {
 /// acknowledged writes survive.
 pub async fn fail_disk(fault: &str) {
     let (raft, crdt) = (Lent::default(), Lent::default());
-    let mut node = open_on(&raft, &crdt, 0).await.unwrap();
+    let mut node = open_on(&raft, &crdt).await.unwrap();
     joined(node.handle()).await;
     put(node.handle().crdt(), ReplicaKind::Durable, "kept", "v").await.unwrap();
     {
@@ -105,7 +106,7 @@ pub async fn fail_disk(fault: &str) {
     released([&raft, &crdt]).await;
     crdt.0.lock().unwrap().lose_unsynced();
 
-    let node = open_on(&raft, &crdt, 0).await.unwrap();
+    let node = open_on(&raft, &crdt).await.unwrap();
     joined(node.handle()).await;
     assert_eq!(read(node.handle().crdt(), ReplicaKind::Durable, "kept").await, Some("v".into()));
     for earlier in 1..tries {
@@ -129,7 +130,7 @@ pub async fn crash_everywhere(bytes: usize) {
         let (raft, crdt) = (Lent::default(), Lent::default());
         crdt.0.lock().unwrap().stop_after(operations);
         let mut acknowledged = 0;
-        if let Ok(node) = open_on(&raft, &crdt, 0).await {
+        if let Ok(node) = open_on(&raft, &crdt).await {
             while acknowledged < 6 {
                 let key = format!("k{acknowledged}");
                 match put(node.handle().crdt(), ReplicaKind::Durable, &key, &text).await {
@@ -146,7 +147,7 @@ pub async fn crash_everywhere(bytes: usize) {
         }
         released([&raft, &crdt]).await;
         crdt.0.lock().unwrap().lose_unsynced();
-        let node = open_on(&raft, &crdt, 0).await.unwrap();
+        let node = open_on(&raft, &crdt).await.unwrap();
         joined(node.handle()).await;
         for number in 0..acknowledged {
             let kept =
@@ -168,30 +169,29 @@ pub async fn crash_everywhere(bytes: usize) {
 /// Checks that stamps still grow after a crash at any disk operation, even if the clock is then set
 /// back.
 pub async fn crash_and_set_back() {
+    // The clocks stand still, so that a slow restart cannot make up for the step back.
+    let clock_at = |ms| Arc::new(ManualClock::new(UnixMillis(ms)));
+    let UnixMillis(start_ms) = Wall(0).now();
     let mut stamped = 0;
     for operations in 0.. {
         let (raft, crdt) = (Lent::default(), Lent::default());
         crdt.0.lock().unwrap().stop_after(operations);
         let mut before = None;
-        if let Ok(node) = open_on(&raft, &crdt, 0).await {
+        if let Ok(node) = open_with_clock(&raft, &crdt, clock_at(start_ms)).await {
             let crdt = node.handle().crdt();
-            for _ in 0..20 {
-                let put =
-                    crdt.put(ReplicaKind::Volatile, key("k"), value("v"), None, PATIENCE).await;
-                match put {
-                    Ok(written) => {
-                        before = Some(written.stamp);
-                        break;
-                    }
-                    Err(error) if error.detail("reason").is_none() => break,
-                    Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
-                }
-            }
+            // A write that is refused during the start would reserve timestamps for the next one.
+            eventually("it serves or has crashed", async || {
+                let serves = crdt.replica(ReplicaKind::Volatile).await.is_ok();
+                (serves || crdt.status().await.is_none()).then_some(())
+            })
+            .await;
+            let put = crdt.put(ReplicaKind::Volatile, key("k"), value("v"), None, PATIENCE).await;
+            before = put.ok().map(|written| written.stamp);
         }
         released([&raft, &crdt]).await;
         crdt.0.lock().unwrap().lose_unsynced();
         let Some(before) = before else { continue };
-        let node = open_on(&raft, &crdt, -1_000).await.unwrap();
+        let node = open_with_clock(&raft, &crdt, clock_at(start_ms - 1_000)).await.unwrap();
         joined(node.handle()).await;
         let crdt = node.handle().crdt();
         let written =
