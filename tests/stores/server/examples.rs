@@ -5,9 +5,12 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver};
+
+use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::grpc_programs::require_library;
 use crate::support::processes::{NODES, PATIENCE, Processes};
@@ -15,7 +18,7 @@ use crate::support::program::require;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-/// Running example. It is killed when this value is dropped.
+/// Running example. It is killed with its children when this value is dropped.
 struct Example {
     child: Child,
     lines: Receiver<String>,
@@ -32,6 +35,7 @@ impl Example {
             .envs(["http_proxy", "https_proxy", "all_proxy"].map(|name| (name, "")))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
+            .process_group(0)
             .spawn()
             .unwrap();
         let (sender, lines) = mpsc::channel();
@@ -47,7 +51,7 @@ impl Example {
 
 impl Drop for Example {
     fn drop(&mut self) {
-        _ = self.child.kill();
+        _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
         _ = self.child.wait();
     }
 }
