@@ -19,11 +19,12 @@ STEPS = """#!/bin/sh
 class Deep(unittest.TestCase):
     def setUp(self):
         self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        for folder in [".ci", "docs", "models", "src", "src/core", "src/tools", "target"]:
+        for folder in [".ci", "docs", "models", "src", "src/core", "src/tools", "target", "tests"]:
             (self.root / folder).mkdir()
         shutil.copy(Path(__file__).with_name("deep"), self.root / ".ci")
         (self.root / ".ci/deep-steps").write_text(STEPS)
         (self.root / ".ci/deep-steps").chmod(0o755)
+        (self.root / ".ci/dist").symlink_to("deep-steps")
         self.commit(".gitignore", "target")
 
     def commit(self, path, text="changed"):
@@ -58,6 +59,13 @@ class Deep(unittest.TestCase):
             self.commit(path)
             self.deep("page")
             self.assertRegex((self.root / "docs/verification.md").read_text(), rf"`models-1`.*\| {result} \|")
+
+    def test_release_files_are_outdated_by_a_source_but_not_by_a_test(self):
+        self.deep("packaging")
+        self.commit("tests/node.rs")
+        self.assertEqual(self.deep("packaging"), (0, {"package", "workspaces", "platforms"}))
+        self.commit("src/lib.rs")
+        self.assertLessEqual({"dist", "sources"}, self.deep("packaging")[1])
 
     def test_each_search_takes_new_seeds_unless_one_is_given(self):
         self.deep("programs")
