@@ -30,6 +30,9 @@ pub const CLIENTS: Place = usize::MAX;
 /// Direction of traffic, from one end to the other.
 pub type Link = (Place, Place);
 
+/// Source and destination of a connection. Several processes may connect from the same port.
+type Ends = (SocketAddr, SocketAddr);
+
 /// Current faults of the links.
 #[derive(Clone, Default)]
 struct Faults {
@@ -48,7 +51,7 @@ struct Inner {
     /// Process ids of the running nodes.
     processes: Mutex<BTreeMap<Place, u32>>,
     /// Last lookup of which process has opened which connection, with its time.
-    sources: tokio::sync::Mutex<Option<(Instant, BTreeMap<SocketAddr, Place>)>>,
+    sources: tokio::sync::Mutex<Option<(Instant, BTreeMap<Ends, Place>)>>,
     pub counts: Counts,
 }
 
@@ -120,12 +123,13 @@ impl Links {
         if !self.0.processes.lock().unwrap().contains_key(&to) {
             return;
         }
-        let mut from = self.source(peer).await;
+        let Ok(relay) = incoming.local_addr() else { return };
+        let mut from = self.source((peer, relay)).await;
         for _ in 0..SOURCE_LOOKS {
             // The process that opened the connection may just be starting.
             if from.is_none() {
                 sleep(SOURCE_WAIT).await;
-                from = self.source(peer).await;
+                from = self.source((peer, relay)).await;
             }
         }
         // The process that opened the connection has ended.
@@ -188,7 +192,7 @@ impl Links {
     }
 
     /// Returns the node or clients that opened a connection, or None if unknown.
-    async fn source(&self, peer: SocketAddr) -> Option<Place> {
+    async fn source(&self, ends: Ends) -> Option<Place> {
         let asked = Instant::now();
         let mut sources = self.0.sources.lock().await;
         if sources.as_ref().is_none_or(|(looked, _)| *looked < asked) {
@@ -197,12 +201,12 @@ impl Links {
             let found = tokio::task::spawn_blocking(move || links.look()).await.ok()?;
             *sources = Some((began, found.unwrap_or_default()));
         }
-        sources.as_ref()?.1.get(&peer).copied()
+        sources.as_ref()?.1.get(&ends).copied()
     }
 
     /// Finds out which process has opened which connection, from the table of sockets and the open
     /// files of the processes.
-    fn look(&self) -> Option<BTreeMap<SocketAddr, Place>> {
+    fn look(&self) -> Option<BTreeMap<Ends, Place>> {
         let table = fs::read_to_string("/proc/net/tcp").ok()?;
         let processes = self.0.processes.lock().unwrap().clone();
         let nodes = processes.into_iter().map(|(place, process)| (place, process.to_string()));
@@ -214,12 +218,14 @@ impl Links {
                 holders.extend(socket.map(|it| (it.trim_end_matches(']').to_owned(), place)));
             }
         }
+        let end = |field: &str| {
+            let (address, port) = field.split_once(':')?;
+            let address = u32::from_str_radix(address, 16).ok()?.to_le_bytes();
+            Some(SocketAddr::from((address, u16::from_str_radix(port, 16).ok()?)))
+        };
         let source = |line: &str| {
             let fields: Vec<_> = line.split_whitespace().collect();
-            let (address, port) = fields.get(1)?.split_once(':')?;
-            let address = u32::from_str_radix(address, 16).ok()?.to_le_bytes();
-            let port = u16::from_str_radix(port, 16).ok()?;
-            Some((SocketAddr::from((address, port)), *holders.get(*fields.get(9)?)?))
+            Some(((end(fields.get(1)?)?, end(fields.get(2)?)?), *holders.get(*fields.get(9)?)?))
         };
         Some(table.lines().filter_map(source).collect())
     }
@@ -230,3 +236,37 @@ const SOURCE_LOOKS: usize = 5;
 const SOURCE_WAIT: Duration = Duration::from_millis(20);
 /// Number of bytes that a relay forwards at once. It is small, so that frames arrive in pieces.
 const PIECE_BYTES: usize = 1_400;
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn connections_of_two_processes_from_one_port_are_both_cut() {
+    use std::os::fd::OwnedFd;
+
+    let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (relays, node) = ([bind().await, bind().await], bind().await);
+    let shared = crate::support::ports::free_address().parse().unwrap();
+    let connect = async |relay: &TcpListener| {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind(shared).unwrap();
+        socket.connect(relay.local_addr().unwrap()).await.unwrap().into_std().unwrap()
+    };
+    let of_child = OwnedFd::from(connect(&relays[0]).await);
+    let _own = connect(&relays[1]).await;
+    let mut child = std::process::Command::new("sleep").arg("60").stdin(of_child).spawn().unwrap();
+
+    let links = Links::new();
+    links.is_process(0, child.id());
+    links.cut([(0, 1), (CLIENTS, 2)]);
+    for (to, relay) in (1..).zip(relays) {
+        links.is_process(to, std::process::id());
+        tokio::spawn(links.clone().relay(relay, to, node.local_addr().unwrap()));
+    }
+    let Counts { cut, carried, .. } = links.counts();
+    let counts = || (cut.load(Ordering::Relaxed), carried.load(Ordering::Relaxed));
+    let ended = async || Some(counts()).filter(|(cut, carried)| cut + carried == 2);
+    let counts = crate::support::wait::eventually("the relays take both connections", ended).await;
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert_eq!(counts, (2, 0));
+}
