@@ -62,6 +62,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -122,43 +123,58 @@ impl Server {
         Self::serve(Stores::One(store), options, None).await
     }
 
-    async fn serve(stores: Stores, options: &GrpcOptions, config: Option<PathBuf>) -> Result<Self> {
-        options.check()?;
-        let origins = Origins(options.origins()?);
-        let node = stores.node_name();
-        let (running, stopped) = watch::channel(());
-        let cluster_secret = stores.cluster_secret()?;
-        let sources =
-            Sources { options: options.clone(), config, cluster_secret: cluster_secret.clone() };
-        let credentials = Credentials::read(sources, &node)?;
+    /// Starts the server. This is no `async fn`, because each crate that awaited it would compile the whole server again.
+    #[inline(never)]
+    fn serve(
+        stores: Stores,
+        options: &GrpcOptions,
+        config: Option<PathBuf>,
+    ) -> BoxFuture<'_, Result<Self>> {
+        Box::pin(async move {
+            options.check()?;
+            let origins = Origins(options.origins()?);
+            let node = stores.node_name();
+            let (running, stopped) = watch::channel(());
+            let cluster_secret = stores.cluster_secret()?;
+            let sources = Sources {
+                options: options.clone(),
+                config,
+                cluster_secret: cluster_secret.clone(),
+            };
+            let credentials = Credentials::read(sources, &node)?;
 
-        let cannot_listen = |error: std::io::Error| {
-            Error::unavailable(format!("cannot listen on {} for gRPC: {error}", options.address))
+            let cannot_listen = |error: std::io::Error| {
+                Error::unavailable(format!(
+                    "cannot listen on {} for gRPC: {error}",
+                    options.address
+                ))
                 .with_detail("address", options.address.to_string())
                 .with_detail("field", "cluster.grpc")
-        };
-        let listener =
-            Marked::bind(TcpListener::bind(options.address)).await.map_err(cannot_listen)?;
-        let address = listener.local_addr().map_err(cannot_listen)?;
+            };
+            let listener =
+                Marked::bind(TcpListener::bind(options.address)).await.map_err(cannot_listen)?;
+            let address = listener.local_addr().map_err(cannot_listen)?;
 
-        // Start the node first. Otherwise a replicated store would read from disk instead.
-        let metrics = match stores.cluster().await? {
-            Some(ClusterAccess::Node(node)) => Arc::clone(&node.metrics().server),
-            _ => Arc::default(),
-        };
-        let shared = Shared::new(cluster_secret.as_ref(), Arc::clone(&metrics), stopped.clone())?;
-        let tls = credentials.tls.subscribe();
-        let (callers, follow_files) = credentials.follow(stores.clone(), Arc::new(shared));
-        let (services, report_health) = grpc::Services::new(stores).await;
-        let router = Router::new(callers, origins, services, Reporter::new(node, metrics));
-        let task = tokio::spawn(async move {
-            tokio::select! {
-                () = connections::serve(listener, tls, router, stopped) => {}
-                () = report_health => {}
-                never = follow_files => match never {},
-            }
-        });
-        Ok(Self { address, running, task })
+            // Start the node first. Otherwise a replicated store would read from disk instead.
+            let metrics = match stores.cluster().await? {
+                Some(ClusterAccess::Node(node)) => Arc::clone(&node.metrics().server),
+                _ => Arc::default(),
+            };
+            let shared =
+                Shared::new(cluster_secret.as_ref(), Arc::clone(&metrics), stopped.clone())?;
+            let tls = credentials.tls.subscribe();
+            let (callers, follow_files) = credentials.follow(stores.clone(), Arc::new(shared));
+            let (services, report_health) = grpc::Services::new(stores).await;
+            let router = Router::new(callers, origins, services, Reporter::new(node, metrics));
+            let task = tokio::spawn(async move {
+                tokio::select! {
+                    () = connections::serve(listener, tls, router, stopped) => {}
+                    () = report_health => {}
+                    never = follow_files => match never {},
+                }
+            });
+            Ok(Self { address, running, task })
+        })
     }
 
     /// Returns the address of the server.

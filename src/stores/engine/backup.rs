@@ -5,14 +5,15 @@
 
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::task::spawn_blocking;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{Plimsoll, boxed};
+use super::Plimsoll;
 use crate::adapters::backup_file::BackupFile;
 use crate::core::types::error::{Error, Result};
 #[cfg(feature = "cli")]
@@ -54,27 +55,35 @@ impl Plimsoll {
     /// # Errors
     /// `INVALID` if there is no data, or the file can't be created; `UNAVAILABLE` or `TIMEOUT` if the node or the disk fails.
     pub async fn backup(&self, file: impl AsRef<Path>) -> Result<Vec<String>> {
-        let node = &self.shared.resources.node()?.node;
-        let raft = &node.options().raft;
-        // In a wrong working directory, an empty backup would replace a good one.
-        if raft.role == RaftRole::Server && !node.folders().have_data() {
-            return Err(Error::invalid(format!(
-                "{} has no Raft or CRDT data to back up",
-                raft.data_dir.display()
-            )));
-        }
         // To a program, `-` is a file like any other.
-        let (source, path) = (Source::Engine(self.clone()), Path::new(".").join(file));
-        let Written { target, bytes, has_replica } =
-            boxed(source.write(&path, File::write_all)).await?;
-        bytes.map_err(|error| target.incomplete(&error))?;
-        on_thread(|| target.finish()).await??;
-        let left_out = self.config().entries().iter().filter(|entry| match entry.kind() {
-            EntryKind::RaftStore(_) => false,
-            EntryKind::CrdtStore(store) => !(store.durable && has_replica),
-            kind => kind.is_store(),
-        });
-        Ok(left_out.map(|entry| entry.id().to_string()).collect())
+        let path = Path::new(".").join(file);
+        self.boxed_backup(path).await
+    }
+
+    #[inline(never)]
+    fn boxed_backup(&self, path: PathBuf) -> BoxFuture<'_, Result<Vec<String>>> {
+        Box::pin(async move {
+            let node = &self.shared.resources.node()?.node;
+            let raft = &node.options().raft;
+            // In a wrong working directory, an empty backup would replace a good one.
+            if raft.role == RaftRole::Server && !node.folders().have_data() {
+                return Err(Error::invalid(format!(
+                    "{} has no Raft or CRDT data to back up",
+                    raft.data_dir.display()
+                )));
+            }
+            let source = Source::Engine(self.clone());
+            let Written { target, bytes, has_replica } =
+                source.write(&path, File::write_all).await?;
+            bytes.map_err(|error| target.incomplete(&error))?;
+            on_thread(|| target.finish()).await??;
+            let left_out = self.config().entries().iter().filter(|entry| match entry.kind() {
+                EntryKind::RaftStore(_) => false,
+                EntryKind::CrdtStore(store) => !(store.durable && has_replica),
+                kind => kind.is_store(),
+            });
+            Ok(left_out.map(|entry| entry.id().to_string()).collect())
+        })
     }
 }
 

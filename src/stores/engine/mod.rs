@@ -8,6 +8,10 @@
 //! [`Plimsoll::close`] waits for entries that are being opened, so that it closes every store. Later requests for a
 //! store return `UNAVAILABLE`.
 //!
+//! Each crate that awaits an `async fn` compiles its future again, with all that the future awaits and spawns. Below
+//! `open` that is the whole engine. So such a method only awaits a plain function, which is never inlined and returns
+//! the future in a box. `.ci/package` checks that a caller compiles no more.
+//!
 //! `resources` opens the stores and databases. The other modules serve the replicated stores:
 //! - `replicated` is such a store. It reads the files, through a `folder_cache`, while nobody serves them.
 //! - `supervised` finds or starts the node for its calls.
@@ -39,6 +43,7 @@ mod supervised;
 use std::fmt;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::RwLock;
 
 use crate::adapters::process_end::Witness;
@@ -118,26 +123,29 @@ impl Plimsoll {
         Self::open_as(role, config).await
     }
 
-    pub(crate) async fn open_as(role: Role, config: Config) -> Result<Self> {
-        let shared = SharedEngine {
-            lock_context: Arc::new(lock_context_for(&config)),
-            policies: collect_policies(&config),
-            resources: Resources::new(Arc::new(config), role),
-            is_closed: RwLock::new(false),
-        };
-        let engine = Self { shared: Arc::new(shared), actor: Arc::new(Actor::anonymous()) };
-        for entry in engine.config().entries().iter().filter(|entry| entry.auto_start()) {
-            match boxed(engine.shared.resources.start(entry)).await {
-                Ok(()) => {}
-                // The database may be unreachable only for now. The first use of the entry retries.
-                Err(error) if is_temporary(&error) => {}
-                Err(error) => {
-                    engine.close().await;
-                    return Err(error);
+    #[inline(never)]
+    pub(crate) fn open_as(role: Role, config: Config) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            let shared = SharedEngine {
+                lock_context: Arc::new(lock_context_for(&config)),
+                policies: collect_policies(&config),
+                resources: Resources::new(Arc::new(config), role),
+                is_closed: RwLock::new(false),
+            };
+            let engine = Self { shared: Arc::new(shared), actor: Arc::new(Actor::anonymous()) };
+            for entry in engine.config().entries().iter().filter(|entry| entry.auto_start()) {
+                match engine.shared.resources.start(entry).await {
+                    Ok(()) => {}
+                    // The database may be unreachable only for now. The first use of the entry retries.
+                    Err(error) if is_temporary(&error) => {}
+                    Err(error) => {
+                        engine.close().await;
+                        return Err(error);
+                    }
                 }
             }
-        }
-        Ok(engine)
+            Ok(engine)
+        })
     }
 
     /// Returns the same engine for another actor. Its stores allow this actor what the policies allow.
@@ -166,36 +174,43 @@ impl Plimsoll {
     /// - `UNAVAILABLE` after [`Plimsoll::close`].
     /// - Any error from opening the entry.
     pub async fn store(&self, id: &str) -> Result<StoreHandle> {
-        if id.is_empty() {
-            let example = if self.config().entries().is_empty() { "jobs" } else { "app:cache" };
-            return Err(Error::invalid(format!(
-                "the id of the store is empty; name one such as {example}"
-            )));
-        }
-        let rights = self.rights(id);
-        // Check the permission first, so that a rejection does not reveal whether the store exists.
-        rights.check(Permission::Get, Subject::Whole)?;
-        let is_closed = self.shared.is_closed.read().await;
-        if *is_closed {
-            return Err(engine_closed());
-        }
-        let store = match self.config().entry(id) {
-            Some(entry) => self.shared.resources.store(entry).await?,
-            #[cfg(feature = "node")]
-            None if self.config().has_any_store => {
-                boxed(async { self.store_named(id).await?.open(false).await }).await?
+        self.boxed_store(id).await
+    }
+
+    #[inline(never)]
+    fn boxed_store<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<StoreHandle>> {
+        Box::pin(async move {
+            if id.is_empty() {
+                let example = if self.config().entries().is_empty() { "jobs" } else { "app:cache" };
+                return Err(Error::invalid(format!(
+                    "the id of the store is empty; name one such as {example}"
+                )));
             }
-            None => {
-                return Err(unknown_store_error(
-                    "the configuration",
-                    id,
-                    self.store_ids().collect(),
-                ));
+            let rights = self.rights(id);
+            // Check the permission first, so that a rejection does not reveal whether the store exists.
+            rights.check(Permission::Get, Subject::Whole)?;
+            let is_closed = self.shared.is_closed.read().await;
+            if *is_closed {
+                return Err(engine_closed());
             }
-        };
-        let mut handle = StoreHandle::with_rights(id, store, rights);
-        handle.lock_context = Arc::clone(&self.shared.lock_context);
-        Ok(handle)
+            let store = match self.config().entry(id) {
+                Some(entry) => self.shared.resources.store(entry).await?,
+                #[cfg(feature = "node")]
+                None if self.config().has_any_store => {
+                    boxed(async { self.store_named(id).await?.open(false).await }).await?
+                }
+                None => {
+                    return Err(unknown_store_error(
+                        "the configuration",
+                        id,
+                        self.store_ids().collect(),
+                    ));
+                }
+            };
+            let mut handle = StoreHandle::with_rights(id, store, rights);
+            handle.lock_context = Arc::clone(&self.shared.lock_context);
+            Ok(handle)
+        })
     }
 
     /// Returns the entry point of the `KV` API, or None if the configuration selects no store for that API.
@@ -218,13 +233,20 @@ impl Plimsoll {
     /// Existing [`StoreHandle`]s stay safe to call. Whether their calls fail depends on the kind of store.
     /// Locks that are being released get some seconds to finish. Those that are still held after 250 ms are lost.
     pub async fn close(&self) {
-        self.shared.lock_context.close().await;
-        let mut is_closed = self.shared.is_closed.write().await;
-        if *is_closed {
-            return;
-        }
-        *is_closed = true;
-        boxed(self.shared.resources.close()).await;
+        self.boxed_close().await;
+    }
+
+    #[inline(never)]
+    fn boxed_close(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.shared.lock_context.close().await;
+            let mut is_closed = self.shared.is_closed.write().await;
+            if *is_closed {
+                return;
+            }
+            *is_closed = true;
+            self.shared.resources.close().await;
+        })
     }
 
     /// Returns the configuration.
@@ -246,7 +268,13 @@ impl Plimsoll {
     /// - Any error from opening the node.
     #[cfg(feature = "node")]
     pub async fn node(&self) -> Result<&OpenNode> {
-        boxed(self.shared.resources.node()?.lend()).await
+        self.boxed_node().await
+    }
+
+    #[cfg(feature = "node")]
+    #[inline(never)]
+    fn boxed_node(&self) -> BoxFuture<'_, Result<&OpenNode>> {
+        Box::pin(async move { self.shared.resources.node()?.lend().await })
     }
 
     /// Returns the current node or client, and starts the node like [`Plimsoll::node`].

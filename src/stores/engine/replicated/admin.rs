@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::{sleep, timeout};
 
 use super::{Kind, ReplicatedStore, Source};
@@ -16,9 +17,9 @@ use crate::network::client::Backup;
 use crate::network::cluster::ClusterAccess;
 use crate::network::node::replica_parts;
 use crate::network::protocol::{NodeStatus, Phase};
+use crate::stores::engine::Plimsoll;
 use crate::stores::engine::backup::Chunks;
 use crate::stores::engine::supervised::PATIENCE;
-use crate::stores::engine::{Plimsoll, boxed};
 use crate::stores::store::SavedStore;
 
 /// Time in which the supervisor notices that the process with the node has ended.
@@ -50,13 +51,20 @@ impl Plimsoll {
     /// # Errors
     /// `INVALID` if the configuration enables no cluster; `UNAVAILABLE` or `TIMEOUT` if no node responds.
     pub async fn status(&self) -> Result<NodeStatus> {
-        let node = &self.shared.resources.node()?.node;
-        // A look at the status must not found a cluster.
-        if node.is_standalone() && node.is_unused() && !node.is_closed() {
-            let phase = Phase::Founding(BootstrapStatus::Waiting { seen: 0 });
-            return Ok(NodeStatus { name: node.options().name.clone(), phase, crdt: None });
-        }
-        Ok(boxed(self.node_status()).await?.0)
+        self.boxed_status().await
+    }
+
+    #[inline(never)]
+    fn boxed_status(&self) -> BoxFuture<'_, Result<NodeStatus>> {
+        Box::pin(async move {
+            let node = &self.shared.resources.node()?.node;
+            // A look at the status must not found a cluster.
+            if node.is_standalone() && node.is_unused() && !node.is_closed() {
+                let phase = Phase::Founding(BootstrapStatus::Waiting { seen: 0 });
+                return Ok(NodeStatus { name: node.options().name.clone(), phase, crdt: None });
+            }
+            Ok(self.node_status().await?.0)
+        })
     }
 
     /// Returns the status of the node, and true if it runs in this process.
