@@ -1,69 +1,105 @@
 """Runs `.ci/deep` in a small repository whose steps only print their summaries."""
 
 import json
-import os
 import shutil
-import subprocess
-import tempfile
-import unittest
-from pathlib import Path
 
-STEPS = """#!/bin/sh
-[ -z "$2" ] || echo "$1" >>target/ran
-[ "$1" = "$SILENT" ] ||
-    printf 'seeds=7\\nm unique=9 executions=4\\ntest result: ok. 2 passed\\n| a | 3 | b |\\ns: 19 of 20 found\\n'
-[ "$1" != "$BROKEN" ]
+from sample_clone import HERE, CloneTest
+
+# The stand-in defines the real functions, so that a change of them counts, but calls only the build of the simulators.
+STEPS = """
+[ "$1" != build_simulators ] || build_simulators
+[ -z "${2:-}" ] || echo "$1" >>target/ran
+[ "$1" = "${SILENT:-}" ] || cat ../output
+[ "$1" != "${BROKEN:-}" ]
 """
 
 
-class Deep(unittest.TestCase):
+class Deep(CloneTest):
     def setUp(self):
-        self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        for folder in [".ci", "docs", "models", "src", "src/core", "src/tools", "target", "tests"]:
-            (self.root / folder).mkdir()
-        shutil.copy(Path(__file__).with_name("deep"), self.root / ".ci")
-        (self.root / ".ci/deep-steps").write_text(STEPS)
-        (self.root / ".ci/deep-steps").chmod(0o755)
-        (self.root / ".ci/dist").symlink_to("deep-steps")
-        self.commit(".gitignore", "target")
-
-    def commit(self, path, text="changed"):
-        (self.root / path).write_text(text)
-        script = "git init && git add . && git -c user.name=test -c user.email=test@example.org commit -m test"
-        subprocess.run(script, shell=True, cwd=self.root, check=True, capture_output=True)
+        super().setUp()
+        self.write("../output", "seeds=7\nm unique=9 executions=4\ntest result: ok. 2 passed\n| a | 3 | b |\ns: 19 of 20 found\n")
+        self.commit(".ci/deep-steps", (HERE / "deep-steps").read_text().removesuffix('"$@"\n') + STEPS)
 
     def deep(self, *arguments, **variables):
-        (self.root / "target/ran").write_text("")
-        variables = os.environ | {"FIRST_SEED": ""} | variables
-        result = subprocess.run([self.root / ".ci/deep", *arguments], env=variables, capture_output=True)
-        return result.returncode, set((self.root / "target/ran").read_text().split())
+        code, ran = self.call("deep", *arguments, **variables)
+        return code, ran - {"build"}
+
+    def result(self, step):
+        self.deep("page")
+        rows = [line.split(" | ") for line in (self.root / "docs/verification.md").read_text().splitlines()]
+        return next(row[2] for row in rows if row[0] == f"| `{step}`")
 
     def record(self, step):
         return json.loads((self.root / f".ci/records/{step}.json").read_text())
 
     def test_second_run_repeats_only_failed_and_outdated_steps(self):
-        code, ran = self.deep(BROKEN="nodes", SILENT="bugs")
+        code, ran = self.deep(BROKEN="links", SILENT="bugs")
         self.assertEqual((code, "move" in ran, "dist" in ran), (1, True, False))
         page = (self.root / "docs/verification.md").read_text()
-        for row in ["`nodes`.* failed . 7 seeds", "`bugs`.* failed . 0 tests", "`dist`.* missing", "`mutants-2`.* 1 bugs"]:
+        for row in ["`links`.* failed . 7 seeds", "`bugs`.* failed . 0 tests", "`dist`.* missing", "`mutants-2`.* 1 bugs"]:
             self.assertRegex(page, row)
-        self.assertEqual(self.deep(), (0, {"nodes", "bugs"}))
-        self.commit("src/README.md")
+        self.assertEqual(self.deep(), (0, {"links", "bugs"}))
+        self.commit("CHANGELOG.md")
         self.assertEqual(self.deep(), (0, set()))
-        self.commit("models/lib.rs")
+        self.commit("models/src/raft.rs")
         self.assertEqual(self.deep(), (0, {"models", "searches", "bugs", "upgrade"}))
 
-    def test_models_are_outdated_by_the_core_but_not_by_the_command_line(self):
-        self.deep("models")
-        for path, result in [("src/tools/cli.rs", "passed"), ("src/core/kv.rs", "passed, outdated")]:
-            self.commit(path)
-            self.deep("page")
-            self.assertRegex((self.root / "docs/verification.md").read_text(), rf"`models-1`.*\| {result} \|")
+    def test_failure_of_a_first_check_postpones_the_later_ones_unless_they_are_named(self):
+        self.assertEqual(self.deep("verification", "move", BROKEN="fuzz"), (1, {"fuzz", "programs", "nodes", "move"}))
+
+    def test_simulations_are_outdated_only_by_their_own_inputs(self):
+        self.deep("nodes", "models-1")
+        self.write("src/tools/cli/help.rs", "new")
+        self.write("src/tools/cli/new.rs", "new")
+        self.write("sim/tests/report.rs", "new")
+        self.replace("Cargo.toml", "[package]", '# new\n[[bench]]\nname = "new"\n[package]')
+        self.replace(".ci/deep-steps", "--scenario links --seeds", "--scenario links --once --seeds")
+        self.commit()
+        self.assertEqual((self.result("nodes"), self.result("models-1")), ("passed", "passed"))
+
+        changes = [
+            ("src/core/kv.rs", "first", "second", "passed, outdated"),
+            ("src/network/node.rs", "", "new", "passed"),
+            ("Cargo.toml", "2024", "2021", "passed, outdated"),
+            (".ci/deep-steps", "--keep-going", "", "passed"),
+            (".ci/builds", "--release", "--profile dist", "passed, outdated"),
+        ]
+        for path, old, new, of_models in changes:
+            self.replace(path, old, new)
+            self.assertEqual((self.result("nodes"), self.result("models-1")), ("passed, outdated", of_models), path)
+            self.git("checkout", path)
+
+    def test_new_definition_of_the_inputs_is_applied_to_the_recorded_commit(self):
+        self.write("tests/same", "old")
+        self.commit("tests/different", "old")
+        self.deep("nodes")
+        self.commit("tests/different", "new")
+        before = self.record("nodes")
+        self.replace(".ci/inputs.py", 'in_simulator("nodes")', 'in_simulator("nodes", "tests/same")')
+        self.assertEqual(self.result("nodes"), "passed")
+        self.assertNotEqual(self.record("nodes")["inputs"], before["inputs"])
+        self.assertEqual(self.record("nodes")["commit"], before["commit"])
+        self.replace(".ci/inputs.py", '"tests/same"', '"tests/different"')
+        self.assertEqual(self.result("nodes"), "passed, outdated")
+
+    def test_record_outlasts_the_loss_of_its_commit(self):
+        self.deep("nodes")
+        shutil.rmtree(self.root / ".git")
+        self.git("init")
+        self.commit()
+        self.assertEqual(self.result("nodes"), "passed")
+        self.commit("src/core/kv.rs")
+        self.assertEqual(self.result("nodes"), "passed, outdated")
+
+    def test_edited_record_is_no_result(self):
+        self.deep("nodes")
+        self.replace(".ci/records/nodes.json", "7 seeds", "700 seeds")
+        self.assertEqual(self.result("nodes"), "edited")
 
     def test_release_files_are_outdated_by_a_source_but_not_by_a_test(self):
         self.deep("packaging")
         self.commit("tests/node.rs")
-        self.assertEqual(self.deep("packaging"), (0, {"package", "workspaces", "platforms"}))
+        self.assertEqual(self.deep("packaging"), (0, {"platforms"}))
         self.commit("src/lib.rs")
         self.assertLessEqual({"dist", "sources"}, self.deep("packaging")[1])
 
@@ -90,11 +126,7 @@ class Deep(unittest.TestCase):
         self.assertRegex((self.root / "docs/verification.md").read_text(), "`nodes`.* unreadable")
 
     def test_failed_build_is_recorded_and_uncommitted_code_is_not(self):
-        self.assertEqual(self.deep("nodes", "move", BROKEN="build_simulators"), (1, {"move"}))
+        self.assertEqual(self.deep("nodes", "move", BROKEN="build"), (1, {"move"}))
         (self.root / "src/lib.rs").write_text("new")
         self.assertEqual(self.deep("nodes"), (0, {"nodes"}))
         self.assertEqual(self.record("nodes")["result"], "failed")
-
-
-if __name__ == "__main__":
-    unittest.main()

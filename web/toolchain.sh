@@ -2,7 +2,9 @@
 #
 # Rust needs either `rustup target add wasm32-unknown-unknown`, or Debian's rustc-web and rust-web-src.
 # Lua needs clang 20 or newer and wasi-libc. The variables CLANG and WASI_SYSROOT can name the compiler and the folder of the library.
+# WASM_C_FOLDER can name a folder for the C libraries that several clones share.
 
+c_folder=${WASM_C_FOLDER:-$PWD/target/c}
 target=wasm32-unknown-unknown
 cargo_options=(--release --locked --target $target --target-dir "$PWD/target")
 
@@ -25,7 +27,7 @@ set_up_rust() {
         fail "no Rust for WebAssembly: run \`rustup target add $target\`"
 
     # The modules get their random numbers from JavaScript. All modules have the same flags, so that they share dependencies.
-    local flags=(--cfg 'getrandom_backend="unsupported"' "-L$PWD/target/c" -Clink-arg=--compress-relocations)
+    local flags=(--cfg 'getrandom_backend="unsupported"' "-L$c_folder" -Clink-arg=--compress-relocations)
     # With this variable, a path may contain spaces.
     CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && echo "${flags[*]}")
     export CARGO_ENCODED_RUSTFLAGS
@@ -52,14 +54,14 @@ find_libc() {
     done
 }
 
-# Lets Cargo compile Lua, and collects the C libraries that Lua needs in target/c.
+# Lets Cargo compile Lua, and collects the C libraries and the header that Lua needs in one folder.
 set_up_c() {
-    local clang libc ar
+    local clang libc ar new
     { find_clang && find_libc; } >/dev/null || install_packages clang-22 wasi-libc || true
     clang=$(find_clang) || fail "Lua needs clang 20 or newer; install it, or build only \`kv\` and \`simulator\`"
     libc=$(find_libc) || fail "Lua needs wasi-libc; install it, or name its folder in WASI_SYSROOT"
 
-    local flags=(--target=wasm32-wasip1 -nostdlibinc -isystem "$PWD/c" -isystem "${libc%/lib/*}/include/${libc##*/}")
+    local flags=(--target=wasm32-wasip1 -nostdlibinc -isystem "$c_folder" -isystem "${libc%/lib/*}/include/${libc##*/}")
     # longjmp becomes an exception. The older instructions for exceptions also run in Node 20.
     flags+=(-mllvm -wasm-enable-sjlj -mllvm -wasm-use-legacy-eh=true)
     # Apple's ar can't read WebAssembly.
@@ -67,9 +69,13 @@ set_up_c() {
     export CC_wasm32_unknown_unknown=$clang AR_wasm32_unknown_unknown=$ar
     export CC_SHELL_ESCAPED_FLAGS=1 CFLAGS_wasm32_unknown_unknown=$(printf '"%s" ' "${flags[@]}")
 
+    # Another clone may be reading the folder, so only complete files move there.
+    mkdir -p "$c_folder"
+    new=$(mktemp -d "$c_folder/new.XXXXXX")
+    "$clang" -isystem c "${flags[@]}" -Os -c c/runtime.c -o "$new/runtime.o"
     # The build of Lua expects setjmp in an archive of this name.
-    mkdir -p target/c
-    "$clang" "${flags[@]}" -Os -c c/runtime.c -o target/c/runtime.o
-    "$ar" rc target/c/libsetjmp.a target/c/runtime.o
-    cp "$libc/libc.a" "$libc/libwasi-emulated-signal.a" target/c
+    "$ar" rc "$new/libsetjmp.a" "$new/runtime.o"
+    cp c/setjmp.h "$libc/libc.a" "$libc/libwasi-emulated-signal.a" "$new"
+    mv -f "$new"/* "$c_folder"
+    rmdir "$new"
 }

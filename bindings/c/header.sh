@@ -2,9 +2,7 @@
 # Prints plimsoll.h. After a change of the API, run: bindings/c/header.sh > bindings/c/include/plimsoll.h
 set -euo pipefail
 here=$(dirname "$0")
-version=0.29.4
-tools=${CARGO_TARGET_DIR:-$here/../target}/cbindgen-$version
+tools=$("$here/../../.ci/cache" install cbindgen -- "${CARGO:-cargo}" install --quiet --debug --locked --root {} cbindgen@0.29.4)
 
-[ -x "$tools/bin/cbindgen" ] || "${CARGO:-cargo}" install --quiet --debug --locked --root "$tools" "cbindgen@$version"
 # Two Rust types are renamed to pointers, after which cbindgen puts a space.
 "$tools/bin/cbindgen" --quiet --config "$here/cbindgen.toml" "$here/src/lib.rs" | sed -E 's/(char|_t) \* /\1 */g'

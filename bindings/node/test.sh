@@ -10,16 +10,16 @@ plimsoll=${PLIMSOLL:?name the program plimsoll}
 export PLIMSOLL=$plimsoll
 export npm_config_audit=false npm_config_fund=false npm_config_update_notifier=false npm_config_loglevel=error
 
-tools=$target/node
-if ! cmp -s "$source/package-lock.json" "$tools/installed.json"; then
-    mkdir -p "$tools"
-    cp "$source"/package{,-lock}.json "$tools"
-    (cd "$tools" && npm ci --ignore-scripts)
-    # Its binaries and Node's headers are in no registry, so this compiles it with the installed headers, without optimization.
-    (cd "$tools" && CFLAGS=-O0 CXXFLAGS=-O0 JOBS=2 npm_config_build_from_source=true \
-        npm_config_nodedir=$(node -p 'path.join(process.execPath, "../..")') npm rebuild better-sqlite3)
-    cp "$tools/package-lock.json" "$tools/installed.json"
-fi
+# The binaries of better-sqlite3 and Node's headers are in no registry, so this compiles it with the installed headers, without
+# optimization.
+install_tools='
+    mkdir "$1"
+    cp "$2"/package{,-lock}.json "$1"
+    cd "$1"
+    npm ci --ignore-scripts
+    CFLAGS=-O0 CXXFLAGS=-O0 JOBS=2 npm_config_build_from_source=true npm_config_nodedir=$3 npm rebuild better-sqlite3'
+headers=$(node -p 'path.join(process.execPath, "../..")')
+tools=$("$source/../../.ci/cache" install node "$source"/package{,-lock}.json -- bash -ec "$install_tools" - {} "$source" "$headers")
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -51,5 +51,6 @@ python3 -B "$source/../conformance/run.py" node "$PWD/test/conformance-driver.js
 "$plimsoll" fuzz "exec:node test/fuzz-driver.js" --for 6s
 
 # For clusters of several languages.
-rm -rf "$tools/project"
-cp -r "$work/project" "$tools/project"
+rm -rf "$target/node"
+mkdir "$target/node"
+cp -r "$work/project" "$target/node/project"

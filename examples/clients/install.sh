@@ -1,8 +1,8 @@
 #!/bin/sh
 # Installs the client libraries for Python and Node into target/clients, where the tests of these examples find them,
-# and the linters of both languages.
+# and the linters of both languages. An argument names another folder.
 set -eu
-folder=$(dirname "$0")/../../target/clients
+folder=${1:-$(dirname "$0")/../../target/clients}
 mkdir -p "$folder"
 npm install --prefix "$folder" --no-audit --no-fund --ignore-scripts \
     @grpc/grpc-js@1.14.7 @grpc/proto-loader@0.8.1 eventsource@4.1.1 eslint@9.39.5 @eslint/js@9.39.5

@@ -170,7 +170,8 @@ def test_gunicorn_counts_exactly_while_a_worker_is_killed(mode: str) -> None:
 
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
-        command = ["gunicorn", "--workers=4", f"--bind=fd://{listener.fileno()}", "--no-control-socket", "app"]
+        address = f"--bind=fd://{listener.fileno()}"
+        command = [sys.executable, "-m", "gunicorn", "--workers=4", address, "--no-control-socket", "app"]
         with running(*command, *(["--preload"] if mode != "plain" else []), pass_fds=[listener.fileno()]) as master:
             try:
                 clients = [pool.submit(count) for _ in range(4)]
