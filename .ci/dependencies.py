@@ -5,14 +5,16 @@ therefore never holds them, and neither the crates that depend on one of them. C
 """
 
 import fcntl
+import json
 import re
+import time
 import tomllib
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
 from entries import Entry, checksums, copy, remove
-from fingerprints import ROOT, digest
+from fingerprints import ROOT, change_times, digest
 
 
 @dataclass(frozen=True)
@@ -24,7 +26,7 @@ class Target:
 
 TARGETS = {
     "tests": Target("Cargo.lock", ("target/debug",)),
-    "simulators": Target("Cargo.lock", ("target/madsim/release",)),
+    "simulators": Target("Cargo.lock", ("target/checked-madsim/release",)),
     "bindings": Target("bindings/Cargo.lock", ("bindings/target/debug",)),
     "web": Target("web/Cargo.lock", ("web/target/debug", "web/target/release", "web/target/wasm32-unknown-unknown/release")),
 }
@@ -56,16 +58,36 @@ def copy_dependencies(source: Path, destination: Path, own: set[str]) -> None:
                 copy(path, destination / part / path.name)
 
 
-def forget_builds_of_other_clones(target: Target) -> None:
-    """Makes cargo compile our crates again if their folder is linked to that of another clone, or was copied from there."""
+def forget_doubtful_builds(target: Target) -> None:
+    """Makes cargo compile our crates again if the times of their files could mislead it.
+
+    A stale build would otherwise reach all clones, as a kept program or as a result for sources that never ran.
+    """
+    times = change_times()
     for folder in (ROOT / name for name in target.folders):
-        owner = folder / "clone"
-        is_ours = folder.resolve() == folder and owner.exists() and owner.read_text() == str(ROOT)
-        if not is_ours:
+        state_file = folder / "clone.json"
+        if not can_trust_times(state_file, times):
             for unit in units(folder, own_packages(target), are_own=True):
                 remove(unit)
-            folder.mkdir(parents=True, exist_ok=True)
-            owner.write_text(str(ROOT))
+        folder.mkdir(parents=True, exist_ok=True)
+        state_file.write_text(json.dumps({"clone": str(ROOT), "time": time.time_ns(), "files": times}))
+
+
+def can_trust_times(state_file: Path, times: dict[str, int]) -> bool:
+    try:
+        state = json.loads(state_file.read_text())
+    except (OSError, ValueError):
+        return False
+    # The folder is a link to that of another clone, or was copied from there.
+    if state_file.resolve() != state_file or state["clone"] != str(ROOT):
+        return False
+    for path, changed_at in times.items():
+        if state["files"].get(path) != changed_at:
+            # `cp -p`, `mv` and `tar` give a file new content, but leave the time at which that content was written.
+            written_at = (ROOT / path).lstat().st_mtime_ns
+            if written_at < max(state["time"], changed_at - 10**9):
+                return False
+    return True
 
 
 def restore(target: Target, entry: Entry) -> bool:

@@ -13,7 +13,7 @@ import shutil
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import cache
 from pathlib import Path
 
@@ -67,10 +67,18 @@ def checksums(folder: Path) -> dict[str, str]:
 
 
 class Entry:
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, locks: tuple[int, ...] = ()) -> None:
         self.folder = folder
+        # The descriptor that holds the lock, if this process has it.
+        self.locks = locks
         self.files = folder / "files"
         self.seal_file = folder / "seal.json"
+
+    def last_use(self) -> float:
+        try:
+            return self.folder.lstat().st_mtime
+        except FileNotFoundError:
+            return 0
 
     def is_intact(self) -> bool:
         try:
@@ -93,32 +101,43 @@ class Entry:
         self.seal_file.write_text(json.dumps(checksums(self.files)))
 
 
+def open_locked(folder: Path) -> int:
+    """Creates a folder if necessary, and returns a descriptor that holds its lock."""
+    while True:
+        if not folder.is_dir():
+            with suppress(FileNotFoundError, IsADirectoryError):
+                folder.unlink()
+            folder.mkdir(exist_ok=True)
+        with ExitStack() as stack, suppress(FileNotFoundError):
+            lock = os.open(folder, os.O_RDONLY)
+            stack.callback(os.close, lock)
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            # The last holder may have removed the folder.
+            if os.path.samestat(os.fstat(lock), folder.stat()):
+                return os.dup(lock)
+
+
 @contextmanager
 def locked(name: str, key: str) -> Iterator[Entry]:
     folder = cache_folder() / f"{name}-{key}"
-    if not folder.is_dir():
-        folder.unlink(missing_ok=True)
-        folder.mkdir(exist_ok=True)
-    lock = os.open(folder, os.O_RDONLY)
+    lock = open_locked(folder)
     try:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        # The time of the folder is that of its last use.
         os.utime(folder)
-        yield Entry(folder)
+        yield Entry(folder, (lock,))
     finally:
         os.close(lock)
 
 
 def entries_of(name_pattern: str) -> list[Entry]:
     """Returns the entries whose names match, the most recently used first. They are not locked."""
-    folders = [it for it in cache_folder().iterdir() if re.fullmatch(f"{name_pattern}-[0-9a-f]{{16}}", it.name)]
-    return [Entry(folder) for folder in sorted(folders, key=lambda folder: -folder.lstat().st_mtime_ns)]
+    entries = [Entry(it) for it in cache_folder().iterdir() if re.fullmatch(f"{name_pattern}-[0-9a-f]{{16}}", it.name)]
+    return sorted(entries, key=Entry.last_use, reverse=True)
 
 
 def remove_old_entries(name: str, kept: int) -> None:
     """Keeps the entries of this name that were used last, and removes the entries of any name that are long unused."""
     surplus = entries_of(re.escape(name))[kept:]
-    unused = [it for it in entries_of(".+") if time.time() - it.folder.lstat().st_mtime > UNUSED_SECONDS_MAX]
+    unused = [it for it in entries_of(".+") if time.time() - it.last_use() > UNUSED_SECONDS_MAX]
     for entry in surplus + unused:
         # A folder without a seal may belong to someone else, if the variable names a folder with other content.
         if entry.seal_file.exists():

@@ -23,7 +23,7 @@ Sources = dict[str, list[str]]
 
 
 def git(*arguments: str) -> str:
-    return os.fsdecode(subprocess.check_output(["git", *arguments], cwd=ROOT, stderr=subprocess.DEVNULL)).strip()
+    return os.fsdecode(subprocess.check_output(["git", *arguments], cwd=ROOT)).strip()
 
 
 def digest(value: object) -> str:
@@ -33,12 +33,12 @@ def digest(value: object) -> str:
 def working_files() -> list[str]:
     """Returns the files of the working tree that Git does not ignore, whether or not they are committed."""
     paths = git("ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0")
-    return sorted({path for path in paths if (ROOT / path).is_file()})
+    return sorted({path for path in paths if (ROOT / path).is_file() or (ROOT / path).is_symlink()})
 
 
 def change_times() -> dict[str, int]:
     """Returns when each file last changed. Unlike a hash, this also reveals a change that was undone."""
-    return {path: (ROOT / path).stat().st_ctime_ns for path in working_files()}
+    return {path: (ROOT / path).lstat().st_ctime_ns for path in working_files()}
 
 
 class Tree:
@@ -56,8 +56,13 @@ class Tree:
                 self.files[path] = f"{mode} {blob}"
             return
         for path in working_files():
-            content = (ROOT / path).read_bytes()
-            mode = "100755" if (ROOT / path).stat().st_mode & 0o100 else "100644"
+            file = ROOT / path
+            if file.is_symlink():
+                content = os.fsencode(os.readlink(file))
+                mode = "120000"
+            else:
+                content = file.read_bytes()
+                mode = "100755" if file.stat().st_mode & 0o100 else "100644"
             blob = hashlib.sha1(b"blob %d\0%b" % (len(content), content)).hexdigest()
             self.files[path] = f"{mode} {blob}"
 
@@ -97,7 +102,12 @@ def compiled_files(build: str) -> set[str]:
             path = re.sub(r".*/build/plimsoll-models-[0-9a-f]+/out/src/", "models/src/", path)
             path = re.sub(r".*/build/plimsoll-[0-9a-f]+/out/src/", "src/", path)
             compiled.add(os.path.relpath(os.path.realpath(ROOT / path), ROOT))
-    return compiled & set(working_files())
+    listed = set(working_files())
+    # No fingerprint covers such a file, and another clone lacks it.
+    for path in select(compiled - listed, ["*", "!..", "!target", "!*/target/*"]):
+        if (ROOT / path).is_file():
+            raise SystemExit(f"the build `{build}` has read {path}, which Git ignores; add the file to the repository")
+    return compiled & listed
 
 
 def note_sources(build: str) -> None:

@@ -27,7 +27,7 @@ class Step:
     reads: tuple[str, ...] = ()
     # Sources that a shared build compiles only for other steps.
     never_runs: tuple[str, ...] = ()
-    # If true, `.ci/run` also counts the versions of Node and of all Debian packages as inputs.
+    # If true, `.ci/run` also counts the versions of Node, of the installed tools and of all Debian packages as inputs.
     needs_programs: bool = False
     # The files that the cache keeps for this step, and puts back in place of running it.
     products: tuple[str, ...] = ()
@@ -53,8 +53,8 @@ SHIPPED = (*EVERYTHING, "!tests/*.rs", "!.ci/run", "!.ci/deep*", "!.ci/*.py")
 
 BUILDS = {
     "program": Build(("target/debug/deps/plimsoll-*.d",), (*CARGO, "tests/features", "sim/Cargo.toml", "models/Cargo.toml")),
-    "simulator": Build(("target/madsim/release/plimsoll-sim.d",), SIMULATORS),
-    "models": Build(("target/madsim/release/plimsoll-models.d",), (*SIMULATORS, "models/build.rs", "models/bugs")),
+    "simulator": Build(("target/checked-madsim/release/plimsoll-sim.d",), SIMULATORS),
+    "checker": Build(("target/checked-madsim/release/plimsoll-models.d",), (*SIMULATORS, "models/build.rs", "models/bugs")),
     "modules": Build(
         tuple(f"web/target/wasm32-unknown-unknown/release/{name}.d" for name in ("kv", "lua", "simulator", "playground")),
         # The pages share their styles and scripts with those that explain a failure.
@@ -72,8 +72,8 @@ RUN = {
     "simulators": Step(
         ".ci/builds",
         ("build_simulators",),
-        ("simulator", "models"),
-        products=("target/simulators", "target/sources/simulator.json", "target/sources/models.json"),
+        ("simulator", "checker"),
+        products=("target/simulators", "target/sources/simulator.json", "target/sources/checker.json"),
     ),
     "modules": Step(
         ".ci/run",
@@ -100,7 +100,7 @@ RUN = {
     "madsim": in_run("madsim", ("simulator",)),
     "shrinking": in_run("shrinking", ("simulator",), "sim/tests/shrunk_bugs.py"),
     "web": in_run("web", ("program", "simulator", "modules"), *SCRIPTS_OF_TESTS, "docs/web.md", needs_programs=True),
-    "models": in_run("models", ("simulator", "models")),
+    "models": in_run("models", ("simulator", "checker")),
 }
 
 
@@ -128,7 +128,7 @@ DEEP = {
     "models": Step(
         ".ci/deep-steps",
         ("build_simulators", "models"),
-        ("models",),
+        ("checker",),
         # The features that the models select contain nothing of these four wings, and no gossip.
         never_runs=("src/network", "src/stores", "src/api", "src/tools", "src/core/gossip", "bugs/gossip"),
     ),

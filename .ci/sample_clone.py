@@ -17,7 +17,7 @@ case $1 in
 build)
     echo build >>target/ran
     [ "$BROKEN" != build ] || exit 1
-    folder=target/madsim/release
+    folder=target/checked-madsim/release
     copy=$PWD/$folder/build/plimsoll-0123456789abcdef/out
     engine="$PWD/src $PWD/src/lib.rs $copy/src/core/kv.rs $copy/src/network/node.rs $copy/src/tools/mod.rs"
     mkdir -p $folder
@@ -64,6 +64,7 @@ class CloneTest(unittest.TestCase):
         self.variables = os.environ | {
             "PATH": f"{self.top / 'bin'}:{os.environ['PATH']}",
             "PLIMSOLL_CACHE": str(self.cache),
+            "PLIMSOLL_CACHE_AGAIN": "",
             "FIRST_SEED": "",
         }
         for path, text in FILES.items():

@@ -76,6 +76,20 @@ class SkippedSteps(CloneTest):
         self.assertEqual(self.call("run", "--again", "shrinking", BROKEN="shrinking"), (1, {"build", "shrinking"}))
         self.assertEqual(self.ran("shrinking"), {"shrinking"})
 
+    def test_result_holds_only_for_the_tools_that_were_installed(self):
+        (self.root / "target").mkdir()
+        for version in "old", "new":
+            (self.top / version).mkdir()
+            (self.root / "target/tools").unlink(missing_ok=True)
+            (self.root / "target/tools").symlink_to(self.top / version)
+            self.assertEqual(self.ran("bindings"), {"bindings"})
+
+    def test_build_of_a_source_that_git_ignores_fails(self):
+        self.git("rm", "--cached", "src/core/kv.rs")
+        self.write(".git/info/exclude", "kv.rs")
+        self.assertEqual(self.call("run", "shrinking"), (1, {"build"}))
+        self.assertIn("src/core/kv.rs, which Git ignores", self.output)
+
     def test_step_is_not_remembered_if_an_input_changes_while_it_runs(self):
         self.ran("shrinking", MEANWHILE="echo second >src/core/kv.rs; git checkout src")
         self.assertEqual(self.ran("shrinking", MEANWHILE="rm bugs/raft/old.bug"), {"shrinking"})
@@ -149,6 +163,12 @@ class Dependencies(CloneTest):
         self.assertEqual(list(self.cache.rglob("*plimsoll*")), [])
         self.assertEqual(self.build(), ({"plimsoll"}, "second clone"))
         self.assertEqual(self.build(), (set(), "second clone"))
+
+    def test_changed_source_with_an_old_time_is_compiled_again(self):
+        self.build()
+        self.replace("src/main.rs", "second", "third")
+        os.utime(self.root / "src/main.rs", (1, 1))
+        self.assertEqual(self.build(), ({"plimsoll"}, "third clone"))
 
     def test_damaged_dependency_is_compiled_again(self):
         damage_files(self.cache, "*.rlib")

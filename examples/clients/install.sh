@@ -3,6 +3,8 @@
 # and the linters of both languages. An argument names another folder.
 set -eu
 folder=${1:-$(dirname "$0")/../../target/clients}
+# `.ci/install` makes the usual folder a link into a cache that other clones share.
+[ ! -L "$folder" ] || rm "$folder"
 mkdir -p "$folder"
 npm install --prefix "$folder" --no-audit --no-fund --ignore-scripts \
     @grpc/grpc-js@1.14.7 @grpc/proto-loader@0.8.1 eventsource@4.1.1 eslint@9.39.5 @eslint/js@9.39.5
