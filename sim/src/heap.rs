@@ -6,12 +6,10 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-// The system's allocator would take a fifth of the time. It stays under madsim, which simulates the
-// clock and the random numbers that mimalloc reads.
-#[cfg(not(madsim))]
+// The system's allocator would take a fifth of the time. Under madsim, mimalloc reads the simulated
+// clock, which only decides when it returns memory to the system. It draws its random numbers when
+// a thread first allocates, before any run, so it takes none from the seed.
 use mimalloc::MiMalloc as Inner;
-#[cfg(madsim)]
-use std::alloc::System as Inner;
 
 /// Memory of one run. The largest runs need about a tenth of it.
 pub(crate) const RUN_BYTES_MAX: isize = 2_000_000_000;
