@@ -296,7 +296,11 @@ fn preamble(format: u8) -> [u8; PREAMBLE_BYTES] {
 
 fn noise_builder<'a>(preamble: &'a [u8; PREAMBLE_BYTES], secret: &'a Key) -> Builder<'a> {
     let pattern = PATTERN.parse().expect("the pattern is well formed");
-    Builder::new(pattern)
+    #[cfg(not(simulated))]
+    let builder = Builder::new(pattern);
+    #[cfg(simulated)]
+    let builder = super::simulated_exchange::new_builder(pattern);
+    builder
         .prologue(preamble)
         .and_then(|builder| builder.psk(0, secret))
         .expect("prologue and secret are given once")

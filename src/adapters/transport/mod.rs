@@ -48,6 +48,8 @@ mod receiver;
 mod record;
 mod secret;
 mod sender;
+#[cfg(simulated)]
+mod simulated_exchange;
 mod socket;
 
 use std::net::SocketAddr;
