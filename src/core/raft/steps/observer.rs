@@ -282,10 +282,9 @@ impl Observer {
 
         let configuration = node.log().configuration();
         let has_installed = applies.iter().any(|action| matches!(action, Action::Install { .. }));
-        if last_change.is_some()
-            || has_installed
-            || self.configuration.as_ref() != Some(configuration)
-        {
+        let is_unchanged =
+            self.configuration.as_ref().is_some_and(|before| is_same(before, configuration));
+        if last_change.is_some() || has_installed || !is_unchanged {
             self.configuration = Some(configuration.clone());
             let status = node.status();
             self.actions.push(Action::Configure(Configuration {
@@ -314,6 +313,18 @@ impl Observer {
         applies.extend((applied + 1..=node.applied()).filter_map(unreported));
         applies
     }
+}
+
+/// Returns true if two configurations are equal.
+///
+/// Most of their lists are empty. `==` would pass the dangling pointer of an empty list to `memcmp`,
+/// which is very slow for such a pointer on processors with AVX-512.
+fn is_same(left: &ConfState, right: &ConfState) -> bool {
+    left.voters.iter().eq(&right.voters)
+        && left.learners.iter().eq(&right.learners)
+        && left.voters_outgoing.iter().eq(&right.voters_outgoing)
+        && left.learners_next.iter().eq(&right.learners_next)
+        && left.auto_leave == right.auto_leave
 }
 
 /// Returns the entry of a node at an index. Its term is 0 if the log lacks the entry.
