@@ -113,6 +113,10 @@ impl WriteIdSet {
 
     /// Returns the ids that this set and `other` have in common.
     pub(super) fn intersection(&self, other: &Self) -> Self {
+        // Usually one set contains the other, and a clone allocates nothing.
+        if other.is_subset(self) {
+            return other.clone();
+        }
         let only_in_self = self.difference(other);
         self.difference(&only_in_self)
     }
