@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use plimsoll::entry::{Change, Entry, Event, EventKind, Version};
 use plimsoll::kv::RevisionChange;
 use plimsoll::value::Value;
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::promises::{
     EXECUTED_ONCE, NOT_EARLY, NOT_LATE, POSITION_IS_RIGHT, RELEASE_SPARES_OTHERS, Violation,
@@ -28,7 +29,7 @@ pub(super) struct Ledger {
     /// For each keyspace and key, its entry after each revision that has changed it.
     keys: BTreeMap<(String, String), BTreeMap<u64, Option<Entry>>>,
     /// The puts by their values, which are unique.
-    puts: BTreeMap<String, Put>,
+    puts: BTreeMap<PutId, Put>,
     /// A reader of the files can see a change before any node applies it, so its check may have to wait.
     pub reads: Vec<PositionedRead>,
     pub watches: Vec<WatchRecord>,
@@ -40,6 +41,16 @@ pub(super) struct Ledger {
     pub hung_ms: Option<u64>,
     /// First revision with exact deadlines. A cluster lacks them until a leader has met all members.
     pub exact_from: Option<u64>,
+}
+
+/// Hash of the value of a put.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PutId(u128);
+
+impl PutId {
+    pub fn of(value: &Value) -> Self {
+        Self(xxh3_128(format!("{value:?}").as_bytes()))
+    }
 }
 
 #[derive(Clone, Copy, Default)]
@@ -79,11 +90,7 @@ pub(super) const fn revision(version: Option<Version>) -> u64 {
 
 impl Ledger {
     pub fn put(&mut self, value: &Value) -> &mut Put {
-        self.puts.entry(format!("{value:?}")).or_default()
-    }
-
-    fn put_of(&self, value: &Value) -> Option<&Put> {
-        self.puts.get(&format!("{value:?}"))
+        self.puts.entry(PutId::of(value)).or_default()
     }
 
     /// Records and checks the certain result of a put.
@@ -159,7 +166,7 @@ impl Ledger {
             }
             if has_puts
                 && let Some(put) =
-                    entry.as_ref().and_then(|it| self.puts.get_mut(&format!("{:?}", it.value)))
+                    entry.as_ref().and_then(|it| self.puts.get_mut(&PutId::of(&it.value)))
             {
                 if put.is_dated && met_all_ms.is_some_and(|it| it < put.called_ms) {
                     self.exact_from.get_or_insert(change.revision);
@@ -186,7 +193,8 @@ impl Ledger {
         observer: &str,
         now_ms: u64,
     ) -> Result<(), Violation> {
-        let Some(&Put { request, called_ms, ttl_ms, .. }) = self.put_of(&entry.value) else {
+        let Some(&Put { request, called_ms, ttl_ms, .. }) = self.puts.get(&PutId::of(&entry.value))
+        else {
             return Ok(());
         };
         let (age_ms, ttl_ms) = (now_ms - called_ms, ttl_ms.unwrap_or(u64::MAX));
@@ -199,8 +207,8 @@ impl Ledger {
     }
 
     /// Returns the earliest and the latest true time for the deadline of an entry.
-    pub fn deadline_ms(&self, value: &Value, now_ms: u64) -> Option<[u64; 2]> {
-        let put = self.put_of(value)?;
+    pub fn deadline_ms(&self, id: PutId, now_ms: u64) -> Option<[u64; 2]> {
+        let put = self.puts.get(&id)?;
         let (earliest, applied_ms) =
             (put.called_ms + put.ttl_ms?, put.applied_ms.unwrap_or(now_ms));
         let latest = match put.is_dated {
@@ -222,7 +230,8 @@ impl Ledger {
         observer: &str,
         at_ms: u64,
     ) -> Result<(), Violation> {
-        match self.deadline_ms(&entry.value, at_ms).zip(self.put_of(&entry.value)) {
+        let id = PutId::of(&entry.value);
+        match self.deadline_ms(id, at_ms).zip(self.puts.get(&id)) {
             Some(([_, latest], put)) if latest < at_ms && !self.may_be_late(at_ms) => Err(NOT_LATE
                 .broken(format!(
                     "for {observer}, the entry of request {} exists {} ms after its time to live",
@@ -275,11 +284,13 @@ impl Ledger {
     /// Returns the revision, the time and the events of the first change that a watch owes.
     pub fn next_change(&self, watch: &WatchRecord) -> Option<(u64, u64, String)> {
         self.revisions.range(watch.position + 1..).find_map(|(revision, (at_ms, events))| {
-            let watched = events
+            let mut watched = events
                 .iter()
-                .filter(|(keyspace, event)| watch.covers(keyspace, event.key.as_str()));
-            let text = describe(watched.map(|(_, event)| event));
-            (!text.is_empty()).then_some((*revision, *at_ms, text))
+                .filter(|(keyspace, event)| watch.covers(keyspace, event.key.as_str()))
+                .peekable();
+            // Most revisions concern other keys, and need no text.
+            watched.peek()?;
+            Some((*revision, *at_ms, describe(watched.map(|(_, event)| event))))
         })
     }
 

@@ -16,7 +16,7 @@ use plimsoll::{
 
 use super::calls::is_in_doubt;
 use super::computers::REMOTE;
-use super::ledger::Put;
+use super::ledger::{Put, PutId};
 use super::program::{Program, SECOND};
 use super::state::{Kind, OwnWrite};
 use crate::production::event_log::EventKind;
@@ -203,9 +203,11 @@ impl<'a> Request<'a> {
         *state.ledger.put(&value) =
             Put { request, called_ms: self.start_ms, ttl_ms, is_dated, ..Put::default() };
         let writes = state.own_writes.entry((self.kind, self.owner, key)).or_default();
+        let is_put = !self.method.starts_with("delete");
         writes.push(OwnWrite {
             request,
-            value: Some(value.clone()).filter(|_| !self.method.starts_with("delete")),
+            value: is_put.then(|| value.clone()),
+            put: is_put.then(|| PutId::of(&value)),
             shape: shape.clone(),
             has_happened: None,
             node: self.node,
@@ -383,8 +385,7 @@ impl<'a> Request<'a> {
         for (at, write) in writes.iter().enumerate().filter(|it| it.1.request != self.number) {
             // A write without a response may arrive after later ones.
             if write.has_happened.is_none_or(|has_happened| has_happened && Some(at) >= newest) {
-                let deadline =
-                    write.value.as_ref().and_then(|it| state.ledger.deadline_ms(it, now_ms));
+                let deadline = write.put.and_then(|id| state.ledger.deadline_ms(id, now_ms));
                 let [earliest, latest] = deadline.unwrap_or([u64::MAX; 2]);
                 if earliest <= now_ms {
                     allowed.push((write.request, None, Shape::Implied));

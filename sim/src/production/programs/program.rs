@@ -11,6 +11,7 @@ use plimsoll::store::RawWallClock;
 use plimsoll::{Config, Entry, ErrorKind, LoadOptions, Result};
 
 use super::computers::{REMOTE, TRACE};
+use super::ledger::PutId;
 use super::state::{Kind, Shared};
 use crate::production::event_log::EventKind;
 use crate::production::meetings::StoreKind;
@@ -189,7 +190,7 @@ entries:
     /// Checks that `expires_at` is the time of day at which the entry's time to live ends.
     pub fn check_deadline(&self, what: &str, entry: &Entry) {
         let now_ms = self.shared.computers.true_ms();
-        let expected = self.shared.lock().ledger.deadline_ms(&entry.value, now_ms);
+        let expected = self.shared.lock().ledger.deadline_ms(PutId::of(&entry.value), now_ms);
         let reported =
             entry.expires_at.map(|at| (at.0 + now_ms).saturating_sub(self.time_of_day().0));
         let is_right = match (expected, reported) {

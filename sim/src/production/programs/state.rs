@@ -13,7 +13,7 @@ use plimsoll::{Lock, Value};
 use tokio::sync::oneshot;
 
 use super::computers::{Computers, REMOTE};
-use super::ledger::Ledger;
+use super::ledger::{Ledger, PutId};
 use crate::choices::Choices;
 use crate::clients::Clients;
 use crate::production::event_log::{EventKind, EventLog};
@@ -60,6 +60,8 @@ pub(super) struct OwnWrite {
     pub request: u64,
     /// None stands for a delete.
     pub value: Option<Value>,
+    /// Id of the value in the ledger. Each read looks up many writes, so it is computed only once.
+    pub put: Option<PutId>,
     pub shape: Shape,
     /// None while the outcome is unknown.
     pub has_happened: Option<bool>,
