@@ -434,6 +434,10 @@ impl ClientHistory {
         if self.lacks_log_positions {
             text = text.replace("until 0", "with a TTL");
         }
+        // The search for the epochs reads the whole history, and most texts have no version.
+        if !text.contains('-') {
+            return text;
+        }
         for (index, epoch) in self.epochs().iter().enumerate() {
             let prefix = if index == 0 { "v".to_owned() } else { format!("e{}.v", index + 1) };
             text = text.replace(&format!("{epoch:016x}-"), &prefix);
