@@ -11,6 +11,7 @@ mod support {
     #[cfg(deliberate_bugs)]
     pub mod mutants;
     pub mod nodes;
+    mod overlap;
     pub mod ports;
     pub mod processes;
     pub mod program;

@@ -14,6 +14,7 @@ mod support {
     #[cfg(deliberate_bugs)]
     pub mod mutants;
     pub mod nodes;
+    mod overlap;
     pub mod policies;
     pub mod ports;
     pub mod postgres;

@@ -10,6 +10,7 @@ mod support {
     pub mod false_node;
     pub mod host;
     pub mod kv_host;
+    mod overlap;
     pub mod ports;
     pub mod postgres;
     pub mod program;
