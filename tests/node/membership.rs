@@ -117,16 +117,16 @@ async fn standby_replaces_a_killed_voter() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_with_the_name_of_a_live_member_is_not_added() {
-    let mut nodes = founded(0).await;
-    let before = leader_status(&nodes).await;
-    let named = nodes.leader().await;
-    for taken in [named, (named + 1) % 3] {
+    // The name is that of the leader, or of a follower. Both cases mostly wait, so they overlap.
+    let case = async |places_after_leader: usize| {
+        let mut nodes = founded(0).await;
+        let before = leader_status(&nodes).await;
+        let taken = (nodes.leader().await + places_after_leader) % 3;
         nodes.addresses.push(free_address());
         let name = format!("n{taken}");
-        let another = NodeOptions { name: name.clone(), ..options(&nodes, nodes.nodes.len()) };
-        let place = nodes.nodes.len();
+        let another = NodeOptions { name: name.clone(), ..options(&nodes, 3) };
         nodes.nodes.push(None);
-        nodes.start_with(place, another).await;
+        nodes.start_with(3, another).await;
         let address = nodes.addresses[taken].clone();
         eventually("the leader says whose name it is", async || {
             let waits_for = leader_status(&nodes).await.waits_for?;
@@ -137,8 +137,9 @@ async fn node_with_the_name_of_a_live_member_is_not_added() {
         tokio::time::sleep(Duration::from_millis(FAILURE_MS) * 2).await;
         let status = leader_status(&nodes).await;
         assert_eq!((&status.members, &status.raft.voters), (&before.members, &before.raft.voters));
-        nodes.stop(place).await;
-    }
+        nodes.stop(3).await;
+    };
+    tokio::join!(case(0), case(1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

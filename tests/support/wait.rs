@@ -1,4 +1,4 @@
-//! Waits for a condition by looking at it repeatedly.
+//! Waits for a condition by looking at it repeatedly, and lets the cases of a test wait together.
 
 use std::time::{Duration, Instant};
 
@@ -35,4 +35,14 @@ pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>)
         assert!(start.elapsed() < PATIENCE, "not in time: {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+}
+
+/// Runs `check` for all cases at once, each in a thread, so that their waits overlap.
+pub fn side_by_side<T: Send>(cases: impl IntoIterator<Item = T>, check: impl Fn(T) + Sync) {
+    // The scope panics if one of its threads does.
+    std::thread::scope(|scope| {
+        for case in cases {
+            scope.spawn(|| check(case));
+        }
+    });
 }

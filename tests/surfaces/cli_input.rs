@@ -12,6 +12,7 @@ use tempfile::TempDir;
 use crate::support::program::{
     PLIMSOLL, Ran, command, finish, plimsoll, require, terminal_command,
 };
+use crate::support::wait::side_by_side;
 
 fn run<A: AsRef<OsStr>>(folder: &TempDir, arguments: &[A]) -> Ran {
     finish(plimsoll(folder, &[]).args(arguments), b"")
@@ -214,7 +215,9 @@ fn settings_may_have_blanks_and_line_ends() {
     fs::write(folder.path().join("secret"), format!("{}\r\n", "07".repeat(32))).unwrap();
     let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
     fs::set_permissions(folder.path().join("secret"), private).unwrap();
-    for list in ["127.0.0.1:1, localhost:1", " 127.0.0.1:1 ,", "127.0.0.1:1,,127.0.0.1:2\r"] {
+    // Each command waits five seconds for nodes that don't exist.
+    let lists = ["127.0.0.1:1, localhost:1", " 127.0.0.1:1 ,", "127.0.0.1:1,,127.0.0.1:2\r"];
+    side_by_side(lists, |list| {
         let mut status = plimsoll(&folder, &[]);
         status.args(["status", "--json"]).env("PLIMSOLL_CLUSTER", list);
         let ran = finish(status.env("PLIMSOLL_SECRET_FILE", "secret"), b"");
@@ -224,5 +227,5 @@ fn settings_may_have_blanks_and_line_ends() {
             addresses.eq(nodes.iter().map(|node| node["address"].as_str().unwrap())),
             "{ran:?}"
         );
-    }
+    });
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::support::program::{PLIMSOLL, command, ended, plimsoll, require, terminal_command};
-use crate::support::wait::wait_until;
+use crate::support::wait::{side_by_side, wait_until};
 
 const STORE: &str = "app:deployments";
 
@@ -182,7 +182,7 @@ fn command_does_not_outlive_a_killed_or_paused_holder() {
 fn program_in_another_group_does_not_outlive_a_killed_or_paused_job() {
     let setsid = b"#include <unistd.h>
         int main(int count, char **words) { return setsid() < 0 || execvp(words[1], words + 1); }";
-    for (name, expected_code) in [("-KILL", -1), ("-TSTP", 75), ("-STOP", 75)] {
+    side_by_side([("-KILL", -1), ("-TSTP", 75), ("-STOP", 75)], |(name, expected_code)| {
         let folder = Folder::new();
         fs::write(folder.0.path().join("stubborn"), STUBBORN).unwrap();
         let mut compiler = command("cc", &folder.0, &["-o", "setsid", "-xc", "-"]);
@@ -195,7 +195,7 @@ fn program_in_another_group_does_not_outlive_a_killed_or_paused_job() {
         assert!(!folder.is_free(), "the processes end before the entry");
         signal("-CONT", &group);
         assert_eq!(finish(child).0, expected_code);
-    }
+    });
 }
 
 #[test]
