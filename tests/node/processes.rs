@@ -15,6 +15,7 @@ use crate::helpers::load::Load;
 use crate::support::processes::links::{CLIENTS, Links};
 use crate::support::processes::{NODES, PATIENCE, Processes, SNAPSHOT_THRESHOLD};
 use crate::support::program::Signal;
+use futures_util::future::try_join_all;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use plimsoll::client::Client;
@@ -228,8 +229,9 @@ fn logs_contain_no_secrets_keys_or_values() {
         let keyspace = Keyspace::new("deployments").unwrap();
         let store = Arc::new(RaftStore::new(Arc::new(ClusterSession::new(access)), keyspace));
         let store = StoreHandle::new("deployments", store);
-        for _ in 0..SNAPSHOT_THRESHOLD + 100 {
-            store.set(KEY, VALUE, None).await.unwrap();
+        // Each write is an entry of the log, and concurrent writes share a sync.
+        for _ in 0..(SNAPSHOT_THRESHOLD + 100) / 10 {
+            try_join_all((0..10).map(|_| store.set(KEY, VALUE, None))).await.unwrap();
         }
     });
     processes.run(away);
@@ -348,12 +350,12 @@ fn command_line_works_with_a_cluster() {
     recover(&mut processes);
 }
 
-/// Waits until a command prints what is wanted.
-fn prints(processes: &Processes, arguments: &[&str], is_wanted: impl Fn(&str) -> bool) {
+/// Waits until a command prints what is wanted, and returns that output.
+fn prints(processes: &Processes, arguments: &[&str], is_wanted: impl Fn(&str) -> bool) -> String {
     processes.wait(PATIENCE, || {
         let (_, text) = processes.cli(arguments);
-        if is_wanted(&text) { Ok(()) } else { Err(format!("{arguments:?}: {text}")) }
-    });
+        if is_wanted(&text) { Ok(text) } else { Err(format!("{arguments:?}: {text}")) }
+    })
 }
 
 #[test]
@@ -377,11 +379,10 @@ fn status_lists_replicas_that_are_behind_until_they_catch_up() {
     };
     let is_behind = |row: &[&str]| matches!(row, ["n1" | "n2", "durable", "n3", "0", "8", ..]);
     let is_waiting = |row: &[&str]| matches!(row, ["n1" | "n2", "durable", "7", "1", _, "n3"]);
-    prints(&processes, &["status"], |text| {
+    let text = prints(&processes, &["status"], |text| {
         text.contains("UNCONFIRMED") && rows(text, is_behind) == 2 && rows(text, is_waiting) == 2
     });
     // Waiting for the unresponsive node must not make the other clocks look slow.
-    let (_, text) = processes.cli(&["status"]);
     let clocks: Vec<i64> =
         text.split_whitespace().filter_map(|cell| cell.strip_suffix("ms")?.parse().ok()).collect();
     assert!(clocks.len() == 2 && clocks.iter().all(|ms| ms.abs() < 2_000), "{text}");
