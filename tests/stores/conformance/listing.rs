@@ -84,9 +84,8 @@ async fn page_has_the_requested_number_of_items(sample: Sample) {
     for_kinds(sample, async |store| {
         // So many writes through a server would only cost time.
         let direct = store.fixture.acquire();
-        for number in 0..=PAGE_ITEMS_MAX {
-            direct.set(&format!("k{number:04}"), 1, None).await.unwrap();
-        }
+        let entries = (0..=PAGE_ITEMS_MAX).map(|number| (format!("k{number:04}"), 1));
+        direct.set_many(entries, None).await.unwrap();
         for (limit, items) in [
             (0, PAGE_ITEMS_DEFAULT),
             (1, 1),

@@ -147,8 +147,12 @@ async fn unread_watch_of_a_quiet_prefix_outlasts_busy_keys() {
         let mut watch = store.watch(&query).await.unwrap();
         let start = watch.position();
         let first = store.write("quiet", 1).await.version;
+        // Such large writes through a server would only cost time.
+        let direct = store.fixture.acquire();
         for _ in 0..20 {
-            store.set("busy", "x".repeat(1_000_000), None).await.unwrap();
+            direct.set("busy", "x".repeat(1_000_000), None).await.unwrap();
+            // A server shares this thread, and follows the changes between the writes.
+            tokio::task::yield_now().await;
         }
         let second = store.write("quiet", 2).await.version;
         assert_eq!(watch.position(), start);
