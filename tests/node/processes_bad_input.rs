@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::helpers::load::Load;
 use crate::support::ports::free_port;
+use crate::support::processes::links::SOCKET_TABLE;
 use crate::support::processes::{NODES, Processes};
 use plimsoll::transport::{Connection, Greeting, Role, Secret, TransportError, connect};
 use tokio::net::TcpStream;
@@ -103,6 +104,7 @@ async fn idle(
 
 #[test]
 fn node_memory_stays_low_with_two_thousand_idle_connections() {
+    let _without_relays = SOCKET_TABLE.blocking_write();
     crate::support::program::require_open_files(4_096);
     let connections = 2_000;
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -130,6 +132,7 @@ fn node_memory_stays_low_with_two_thousand_idle_connections() {
 #[test]
 fn process_with_few_file_handles_rejects_excess_connections() {
     const FILES_MAX: u32 = 400;
+    let _without_relays = SOCKET_TABLE.blocking_write();
     crate::support::program::require_open_files(4_096);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let mut processes = Processes::made();

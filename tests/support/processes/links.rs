@@ -18,8 +18,14 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{RwLock, watch};
 use tokio::time::sleep;
+
+/// Tests with relays share this lock, and a test that opens thousands of sockets takes it alone.
+///
+/// A relay reads all sockets to find the source of a connection. With thousands of them, on a busy
+/// machine, that takes longer than a node waits for its handshake.
+pub static SOCKET_TABLE: RwLock<()> = RwLock::const_new(());
 
 /// End of a link: the index of a node, or [`CLIENTS`].
 pub type Place = usize;

@@ -17,11 +17,12 @@ use plimsoll::transport::Secret;
 use plimsoll::value::{Table, Value};
 use tempfile::TempDir;
 use tokio::runtime::Handle;
+use tokio::sync::RwLockReadGuard;
 
 use super::ports::free_ports;
 use super::program::{self, PLIMSOLL, command};
 use super::wait::retry;
-use links::Links;
+use links::{Links, SOCKET_TABLE};
 use small_disk::SmallDisk;
 
 /// Default number of nodes.
@@ -71,6 +72,7 @@ pub struct Processes {
 struct Linked {
     links: Links,
     clients: Vec<String>,
+    _socket_table: RwLockReadGuard<'static, ()>,
 }
 
 impl Processes {
@@ -129,6 +131,7 @@ impl Processes {
 
     /// Puts a relay before each node, for its members' and its clients' connections.
     pub fn link(&mut self, runtime: &Handle) -> Links {
+        let socket_table = SOCKET_TABLE.blocking_read();
         let links = Links::new();
         let relay = |to, port| {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -156,7 +159,7 @@ impl Processes {
                 format!("    advertise_addr: \"{own}\"\n    join_addrs: [{others}]")
             });
         }
-        self.links = Some(Linked { links: links.clone(), clients });
+        self.links = Some(Linked { links: links.clone(), clients, _socket_table: socket_table });
         links
     }
 
