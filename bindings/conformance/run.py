@@ -13,6 +13,12 @@ from driver_process import Driver, Failure
 
 STORES = {"memory": "app:cache", "sql": "app:records", "raft": "app:deployments", "crdt": "app:sessions"}
 ABILITIES = {"shapes", "int64", "whole_floats", "any_keys", "loops"}
+# A Raft leader appends the time every 10 seconds in any case. A longer wait would hide an expiry that depends on that.
+SOON_SECONDS = 5
+
+
+class WrongAnswer(Failure):
+    """The call has succeeded, but with another answer than the expected one."""
 
 
 @dataclass
@@ -58,10 +64,25 @@ class Attempt:
         if op == "sleep":
             time.sleep(float(words[0]))
             return
+        if op == "soon":
+            self.repeat(line.removeprefix("soon "))
+            return
         members = {name: self.names.get(text, text) for name, text in (word.split("=", 1) for word in words)}
         answer = self.driver.ask(op, **members)
         if not self.matches({"error": None, **json.loads(expected or "{}")}, answer):
-            raise Failure(f"{line}\n  answer: {json.dumps(answer)}\n  with {self.names}")
+            failure = Failure if answer.get("error") else WrongAnswer
+            raise failure(f"{line}\n  answer: {json.dumps(answer)}\n  with {self.names}")
+
+    def repeat(self, line: str) -> None:
+        deadline = time.monotonic() + SOON_SECONDS
+        while True:
+            try:
+                self.step(line)
+                return
+            except WrongAnswer:
+                if time.monotonic() > deadline:
+                    raise
+            time.sleep(0.02)
 
     def matches(self, expected: Any, actual: Any, is_value: bool = False) -> bool:
         if is_value or not isinstance(expected, (dict, list, str)):
