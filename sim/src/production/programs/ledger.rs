@@ -28,7 +28,7 @@ pub(super) struct Ledger {
     revisions: BTreeMap<u64, (u64, Vec<(String, Event)>)>,
     /// For each keyspace and key, its entry after each revision that has changed it.
     keys: BTreeMap<(String, String), BTreeMap<u64, Option<Entry>>>,
-    /// The puts by their values, which are unique.
+    /// The puts by the hashes of their values, which are unique.
     puts: BTreeMap<PutId, Put>,
     /// A reader of the files can see a change before any node applies it, so its check may have to wait.
     pub reads: Vec<PositionedRead>,
@@ -166,7 +166,7 @@ impl Ledger {
             }
             if has_puts
                 && let Some(put) =
-                    entry.as_ref().and_then(|it| self.puts.get_mut(&PutId::of(&it.value)))
+                    entry.as_ref().and_then(|entry| self.puts.get_mut(&PutId::of(&entry.value)))
             {
                 if put.is_dated && met_all_ms.is_some_and(|it| it < put.called_ms) {
                     self.exact_from.get_or_insert(change.revision);
