@@ -6,13 +6,45 @@
 use std::fs;
 use std::path::Path;
 
+/// Most readings for one measurement. The files may never rest, because a large snapshot takes seconds.
+const READINGS_MAX: usize = 8;
+
 /// Returns the free space of a folder's file system plus the size of its files, in bytes.
 pub(crate) fn room(folder: &Path) -> Option<u64> {
-    // Another thread may write or remove a file meanwhile, so it is counted in either place.
-    let free_before = free_bytes(folder)?;
-    let sizes =
-        fs::read_dir(folder).ok()?.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len()));
-    Some(sizes.sum::<u64>().saturating_add(free_before.max(free_bytes(folder)?)))
+    let file_bytes = || {
+        let entries = fs::read_dir(folder).ok()?;
+        Some(entries.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len())).sum())
+    };
+    measure_room(file_bytes, || free_bytes(folder))
+}
+
+/// Adds the size of the files to the free space, while another thread may write or remove files.
+///
+/// No call returns both numbers. Bytes that are written between two calls would count twice, and
+/// the node would admit more data than its snapshots have room for. So each reading of the free
+/// space stands between two readings of the files, and the one with the least change counts.
+fn measure_room(
+    file_bytes: impl Fn() -> Option<u64>,
+    free_bytes: impl Fn() -> Option<u64>,
+) -> Option<u64> {
+    let mut room = None;
+    let mut least_change = u64::MAX;
+    let mut files_before = file_bytes()?;
+    for _ in 0..READINGS_MAX {
+        let free = free_bytes()?;
+        let files_after = file_bytes()?;
+        let change = files_before.abs_diff(files_after);
+        if change < least_change {
+            least_change = change;
+            // Too little room only rejects a write, so the bytes in doubt are left out.
+            room = Some(free.saturating_add(files_before.min(files_after)));
+        }
+        if change == 0 {
+            break;
+        }
+        files_before = files_after;
+    }
+    room
 }
 
 pub(crate) fn free_bytes(folder: &Path) -> Option<u64> {
@@ -75,9 +107,43 @@ fn limit_of_groups(root: &Path, groups: &str) -> Option<u64> {
     limits.min()
 }
 
-#[cfg(all(test, feature = "node"))]
+#[cfg(test)]
+#[cfg(feature = "node")]
 mod tests {
+    use std::cell::RefCell;
+
     use super::*;
+
+    const DISK_BYTES: u64 = 1_000;
+
+    /// Measures a disk whose files have these sizes at successive calls. The last size stays.
+    fn room_while_files_have(sizes: &[u64]) -> u64 {
+        let last = *sizes.last().unwrap();
+        let sizes = RefCell::new(sizes.iter().copied());
+        let next_size = || sizes.borrow_mut().next().unwrap_or(last);
+        measure_room(|| Some(next_size()), || Some(DISK_BYTES - next_size())).unwrap()
+    }
+
+    #[test]
+    fn room_is_exact_if_a_file_is_written_or_removed_between_any_two_calls() {
+        for calls_before in 0..4 {
+            for [old, new] in [[100, 400], [400, 100]] {
+                let mut sizes = vec![old; calls_before];
+                sizes.push(new);
+                assert_eq!(room_while_files_have(&sizes), DISK_BYTES, "{sizes:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn room_is_slightly_too_small_while_a_file_keeps_growing() {
+        // The file grows by one byte for each call, and by 300 during a pause of the measuring thread.
+        for pause in 0..2 * READINGS_MAX as u64 {
+            let size_at = |call: u64| if call > pause { call + 300 } else { call };
+            let sizes: Vec<u64> = (0..100).map(size_at).collect();
+            assert_eq!(room_while_files_have(&sizes), DISK_BYTES - 1, "pause at {pause}");
+        }
+    }
 
     #[test]
     fn parent_group_limits_the_memory() {
