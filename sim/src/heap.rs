@@ -27,10 +27,15 @@ thread_local! {
 #[derive(Debug)]
 pub struct CountingAllocator;
 
-// SAFETY: each call goes to `Inner` unchanged, and the counter neither allocates nor has a destructor.
+// SAFETY: each block comes from mimalloc with its size and alignment, and the counter neither allocates nor has a destructor.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(0, layout.size());
+        // mimalloc aligns every block to a word. `Inner` still takes its path for aligned blocks, which
+        // costs about 3 % of a run.
+        if layout.align() <= align_of::<usize>() {
+            return unsafe { libmimalloc_sys::mi_malloc(layout.size()).cast() };
+        }
         unsafe { Inner.alloc(layout) }
     }
 
