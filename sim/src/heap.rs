@@ -32,7 +32,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(0, layout.size());
         // mimalloc aligns every block to a word. `Inner` still takes its path for aligned blocks, which
-        // costs about 3 % of a run.
+        // costs about 2 % of a run.
         if layout.align() <= align_of::<usize>() {
             return unsafe { libmimalloc_sys::mi_malloc(layout.size()).cast() };
         }
