@@ -36,7 +36,7 @@ fn measure_room(
         let change = files_before.abs_diff(files_after);
         if change < least_change {
             least_change = change;
-            // Too little room only rejects a write, so the bytes in doubt are left out.
+            // Too much room could let the node fill its disk, so the bytes in doubt are left out.
             room = Some(free.saturating_add(files_before.min(files_after)));
         }
         if change == 0 {
