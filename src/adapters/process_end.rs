@@ -1,8 +1,16 @@
 //! Proof that a process of this computer has ended. Only Linux gives it; in doubt, a process runs.
 //!
-//! The entry of a lock ends with a *label*, `/process:SCOPE.ID.START`. An id and a start time mean
-//! something only within one boot and one pair of namespaces, so a [`Witness`] judges only labels
-//! with its own scope.
+//! The entry of a lock ends with a *label*, `/process:SCOPE.ID.START`. An id means something only
+//! within one boot and one namespace, so a [`Witness`] judges only labels with its own scope.
+//!
+//! A holder has ended if no process has its id, or if it is a zombie whose threads have all exited.
+//! A running process with another start time proves nothing: it may have reused the id, but an
+//! emulator invents start times too, and the restore of a checkpoint changes them.
+//!
+//! Waiters of 0.1.2 do take another start time for proof. A process therefore writes a label only
+//! if it can tell that others see the same id and start time. Otherwise it judges no label either.
+//!
+//! A process finds out its identity at each use. A fork, a restore or a new mount may have changed it.
 //!
 //! `plimsoll lock` has the label `/job:…`, because its job can outlive it. Nobody can see how its
 //! supervisor has ended, so the supervisor records the end of the job in the file `_sys/ended-jobs`.
@@ -23,33 +31,48 @@ const JOB_SLOTS: u64 = 4_096;
 
 /// This process, as one of those that share a data folder.
 pub(crate) struct Witness {
-    scope: String,
-    /// `SCOPE.ID.START` of this process.
-    pub name: String,
     pub data_folder: PathBuf,
+}
+
+/// A process as the other processes of its scope see it.
+struct Identity {
+    /// The boot, and the namespaces of ids and of time.
+    scope: String,
+    id: u32,
+    /// Start time in ticks since the boot.
+    start: u64,
 }
 
 impl Witness {
     /// Returns None if the system gives no proof.
     pub fn new(data_folder: &Path) -> Option<Self> {
-        let (scope, id, start) = system::own_process()?;
-        Some(Self { name: format!("{scope}.{id}.{start}"), scope, data_folder: data_folder.into() })
+        system::own_identity().map(|_| Self { data_folder: data_folder.into() })
     }
 
-    pub fn label(&self, has_job: bool) -> String {
-        format!("/{}:{}", if has_job { "job" } else { "process" }, self.name)
+    /// Returns `SCOPE.ID.START` of this process, or None if others might see something else.
+    pub fn name(&self) -> Option<String> {
+        let Identity { scope, id, start } = system::own_identity()?;
+        Some(format!("{scope}.{id}.{start}"))
+    }
+
+    pub fn label(&self, has_job: bool) -> Option<String> {
+        let kind = if has_job { "job" } else { "process" };
+        Some(format!("/{kind}:{}", self.name()?))
     }
 
     /// Returns true if a text ends with the label of a process that has certainly ended.
     pub fn proves_end(&self, text: &str) -> bool {
-        let prove = || {
-            let (kind, name) = text.rsplit_once('/')?.1.split_once(':')?;
-            let (id, start) = name.strip_prefix(&self.scope)?.strip_prefix('.')?.split_once('.')?;
-            let id = id.parse().ok().filter(|id| *id > 0 && name != self.name)?;
-            system::has_ended(id, start.parse().ok()?).then_some(())?;
-            Some(kind == "process" || kind == "job" && self.has_job_ended(name).ok()?)
-        };
-        prove() == Some(true)
+        let label = text.rsplit_once('/').and_then(|(_, label)| label.split_once(':'));
+        let Some((kind, name)) = label else { return false };
+        let Some(holder) = Identity::parse(name) else { return false };
+        if !holder.has_ended() {
+            return false;
+        }
+        match kind {
+            "process" => true,
+            "job" => self.has_job_ended(name).unwrap_or(false),
+            _ => false,
+        }
     }
 
     fn has_job_ended(&self, name: &str) -> io::Result<bool> {
@@ -58,6 +81,23 @@ impl Witness {
         file.seek(SeekFrom::Start(offset))?;
         file.read_exact(&mut found)?;
         Ok(found == record)
+    }
+}
+
+impl Identity {
+    fn parse(name: &str) -> Option<Self> {
+        let (rest, start) = name.rsplit_once('.')?;
+        let (scope, id) = rest.rsplit_once('.')?;
+        Some(Self { scope: scope.to_owned(), id: id.parse().ok()?, start: start.parse().ok()? })
+    }
+
+    fn has_ended(&self) -> bool {
+        // To `kill`, the other numbers mean groups of processes.
+        let Ok(id @ 1..) = i32::try_from(self.id) else { return false };
+        // Most holders run, so the costlier look at the own identity comes second.
+        system::has_ended(id, self.start)
+            && system::own_identity()
+                .is_some_and(|own| own.scope == self.scope && own.id != self.id)
     }
 }
 
@@ -88,33 +128,83 @@ mod system {
     use std::os::unix::fs::MetadataExt as _;
     use std::{fs, io};
 
-    /// Returns the scope, the id and the start time of this process.
-    pub fn own_process() -> Option<(String, u32, u64)> {
+    use super::Identity;
+
+    /// Length of the UUID that names a boot.
+    const BOOT_ID_BYTES: usize = 36;
+
+    /// Fields of a file `stat` in `/proc`.
+    struct Stat {
+        start: u64,
+        /// True if the process only waits for its parent.
+        is_dead: bool,
+    }
+
+    /// Returns None if other processes might see another id or start time.
+    pub fn own_identity() -> Option<Identity> {
         // With several ids, `/proc` belongs to another namespace, and shows other processes.
+        // Without the line, as in gVisor, nobody can tell.
         let status = read("/proc/self/status")?;
-        let id = status.lines().find_map(|it| it.strip_prefix("NSpid:"))?.trim().parse().ok()?;
-        let namespace = |kind| fs::metadata(format!("/proc/self/ns/{kind}")).map(|it| it.ino());
+        let ids = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?;
+        let id = std::process::id();
+        if ids.trim() != id.to_string() {
+            return None;
+        }
+
+        // qemu invents the first file, but passes the second one on. A system that keeps no start
+        // times shows 0.
+        let start = stat("/proc/self/stat")?.start;
+        let start_of_first_thread = stat(&format!("/proc/self/task/{id}/stat"))?.start;
+        if start != start_of_first_thread || start == 0 {
+            return None;
+        }
+        Some(Identity { scope: own_scope()?, id, start })
+    }
+
+    fn own_scope() -> Option<String> {
+        // `/proc/self` lacks the time namespace once the first thread has exited.
+        let namespace = |kind| fs::metadata(format!("/proc/thread-self/ns/{kind}"));
+        let ids = namespace("pid").ok()?.ino();
         // A time namespace shifts the start times that its processes see. Older kernels have none.
-        let (ids, times) = (namespace("pid").ok()?, namespace("time").unwrap_or(0));
-        let boot = read("/proc/sys/kernel/random/boot_id")?;
-        Some((format!("{}-{ids}-{times}", boot.trim()), id, start_and_end("self")?.0))
+        let times = match namespace("time") {
+            Ok(namespace) => namespace.ino(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
+            Err(_) => return None,
+        };
+
+        // Each kernel gives its first namespaces the same numbers, so only the boot tells two kernels
+        // apart. A file that a sandbox has mounted over the boot's id may be the same in both.
+        let path = "/proc/sys/kernel/random/boot_id";
+        let is_from_kernel =
+            fs::metadata(path).ok()?.dev() == fs::metadata("/proc/self").ok()?.dev();
+        let text = read(path)?;
+        let boot = text.trim();
+        (is_from_kernel && boot.len() == BOOT_ID_BYTES).then(|| format!("{boot}-{ids}-{times}"))
     }
 
     pub fn has_ended(id: i32, start: u64) -> bool {
-        // Unlike `/proc`, this call does not hide the processes of other users.
-        // SAFETY: the signal 0 has no effect.
-        let is_unknown = unsafe { libc::kill(id, 0) } != 0
-            && io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH);
-        is_unknown || start_and_end(&id.to_string()).is_some_and(|it| it.0 != start || it.1)
+        match stat(&format!("/proc/{id}/stat")) {
+            Some(found) => found.is_dead && found.start == start,
+            // `/proc` can hide processes, which `kill` does not. But a filter of system calls can
+            // make `kill` fail with any error. It then also denies process 1, which always exists.
+            None => is_unknown(id) && !is_unknown(1),
+        }
     }
 
-    /// Returns the start time of a process, and true if it only waits for its parent.
-    fn start_and_end(id: &str) -> Option<(u64, bool)> {
-        let stat = read(&format!("/proc/{id}/stat"))?;
-        let fields = Vec::from_iter(stat.rsplit_once(')')?.1.split_whitespace());
-        let (state, threads, start) = (*fields.first()?, *fields.get(17)?, fields.get(19)?);
+    fn is_unknown(id: i32) -> bool {
+        // SAFETY: the signal 0 has no effect.
+        let has_failed = unsafe { libc::kill(id, 0) } != 0;
+        has_failed && io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH)
+    }
+
+    fn stat(path: &str) -> Option<Stat> {
+        let text = read(path)?;
+        let fields = Vec::from_iter(text.rsplit_once(')')?.1.split_whitespace());
         // The state is that of the first thread, which the others can outlive.
-        Some((start.parse().ok()?, state == "Z" && threads == "1"))
+        let is_zombie = *fields.first()? == "Z";
+        let has_other_threads = *fields.get(17)? != "1";
+        let start = fields.get(19)?.parse().ok()?;
+        Some(Stat { start, is_dead: is_zombie && !has_other_threads })
     }
 
     /// The name of a process may contain any byte.
@@ -132,10 +222,11 @@ mod system {
 
 #[cfg(simulated)]
 mod system {
+    use super::Identity;
     use crate::adapters::system::current;
 
-    pub fn own_process() -> Option<(String, u32, u64)> {
-        Some((String::new(), current().ok()?.process_id(), 0))
+    pub fn own_identity() -> Option<Identity> {
+        Some(Identity { scope: String::new(), id: current().ok()?.process_id(), start: 0 })
     }
 
     pub fn has_ended(id: i32, _start: u64) -> bool {
@@ -150,7 +241,7 @@ mod system {
 
 #[cfg(not(any(simulated, all(target_os = "linux", not(madsim)))))]
 mod system {
-    pub const fn own_process() -> Option<(String, u32, u64)> {
+    pub const fn own_identity() -> Option<super::Identity> {
         None
     }
 
@@ -175,13 +266,16 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(folder.path().join("_sys/raft/lock")).unwrap();
         let witness = Witness::new(folder.path()).unwrap();
-        // An earlier process with the id of this one.
-        let earlier = format!("{}.{}.0", witness.scope, std::process::id());
+        let scope = system::own_identity().unwrap().scope;
+        // Linux gives no process such a high id.
+        let earlier = format!("{scope}.{}.1", i32::MAX);
         assert!(witness.proves_end(&format!("lock/process:{earlier}")));
         for label in [
-            witness.label(false),
+            witness.label(false).unwrap(),
+            format!("/process:{scope}.{}.1", std::process::id()),
             format!("/process:0{earlier}"),
-            format!("/process:{}.-4000000.0", witness.scope),
+            format!("/process:{scope}.-4000000.1"),
+            format!("/process:{scope}.{}.1", (-4_000_000_i32).cast_unsigned()),
             format!("/future:{earlier}"),
             format!("/job:{earlier}"),
             "/1/2/3/4".to_owned(),

@@ -47,6 +47,7 @@ mod kv_application;
 mod kv_bytes;
 mod kv_scripts;
 mod kv_seed_blocks;
+mod lock_proof;
 mod lua_bad_input;
 mod lua_blocking;
 mod lua_errors;

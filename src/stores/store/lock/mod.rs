@@ -77,7 +77,8 @@ impl LockOptions {
 
     /// Keeps the lock taken until it expires if this process ends without a release.
     ///
-    /// By default, a folder without peers passes such a lock on at once, even if children of the process still work.
+    /// By default, a folder without peers passes such a lock on at once, even if children of the process still work,
+    /// or its writes to CRDT stores and other folders are still under way.
     pub const fn keep_after_crash(mut self, keep: bool) -> Self {
         self.keep_after_crash = keep;
         self

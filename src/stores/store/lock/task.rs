@@ -90,13 +90,13 @@ impl Task {
         let mut in_doubt = None;
         let mut value = Value::from(self.shared.name());
         let witness = self.store.witness().filter(|_| !self.options.keep_after_crash);
-        let label = witness.map(|it| it.label(self.options.has_job)).unwrap_or_default();
         let mut has_warned = false;
         loop {
             let request = self.shared.wait_for(|state, now_ms| state.holder.poll(now_ms)).await;
             if matches!(request, Request::Put(_)) && !self.shared.state.borrow().holder.has_entry()
             {
-                value = (self.ticket.claim(self.shared.name()) + &label).into();
+                let label = witness.and_then(|witness| witness.label(self.options.has_job));
+                value = (self.ticket.claim(self.shared.name()) + &label.unwrap_or_default()).into();
             }
             let read_since_ms = (request == Request::Read).then(|| self.shared.now_ms());
             let call = self.call(request, &value, in_doubt.as_ref());

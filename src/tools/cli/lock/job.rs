@@ -47,7 +47,7 @@ pub async fn run(
         .args(command)
         .env(TOKEN_VARIABLE, lock.token().to_string())
         .envs(witness.map(|it| (supervisor::FOLDER_VARIABLE, &it.data_folder)))
-        .envs(witness.map(|it| (supervisor::HOLDER_VARIABLE, &it.name)))
+        .envs(witness.and_then(Witness::name).map(|name| (supervisor::HOLDER_VARIABLE, name)))
         .spawn()?;
     drop(far_end);
     let id = supervisor.id().and_then(|id| Pid::from_raw(id.cast_signed()));

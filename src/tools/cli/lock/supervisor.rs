@@ -71,9 +71,10 @@ pub(in crate::tools::cli) fn run_if_requested(mut arguments: ArgsOs) -> Option<E
     let program = arguments.next()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let code = runtime.and_then(|runtime| runtime.block_on(supervise(socket, program, arguments)));
-    // This process adopts all orphans, so without a child, nothing of the job is left.
+    // If this process adopts all orphans and has no child, nothing of the job is left.
     let mut waits = std::iter::repeat_with(|| process::wait(WaitOptions::NOHANG));
     if let Some(Err(Errno::CHILD)) = waits.find(|it| !matches!(it, Ok(Some(_))))
+        && adopts_orphans()
         && let (Some(folder), Ok(name)) = (var_os(FOLDER_VARIABLE), var(HOLDER_VARIABLE))
     {
         _ = record_end_of_job(folder.as_ref(), &name);
@@ -213,6 +214,21 @@ fn tie_to_this_process(command: &mut Command) -> io::Result<()> {
     // SAFETY: the closure makes one system call, and allocates nothing.
     unsafe { command.pre_exec(end_with_parent) };
     Ok(())
+}
+
+/// Asks the system, because a sandbox can report the success of a call that it has ignored.
+#[cfg(target_os = "linux")]
+#[allow(unsafe_code, reason = "the answer has to start as 0, in case this call is ignored too")]
+fn adopts_orphans() -> bool {
+    let mut answer: libc::c_int = 0;
+    // SAFETY: the call writes one integer to this address.
+    unsafe { libc::prctl(libc::PR_GET_CHILD_SUBREAPER, &raw mut answer) };
+    answer != 0
+}
+
+#[cfg(not(target_os = "linux"))]
+const fn adopts_orphans() -> bool {
+    false
 }
 
 /// Collects all children that have ended. Returns the status of `child` if it is among them.
