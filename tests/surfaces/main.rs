@@ -51,6 +51,7 @@ mod lock_proof;
 mod lua_bad_input;
 mod lua_blocking;
 mod lua_errors;
+mod lua_failures;
 mod lua_modules;
 mod lua_programs;
 mod lua_run;

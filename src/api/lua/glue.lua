@@ -92,7 +92,9 @@ local function positioned(get, entry)
     end
     local found, err = entry(store, key)
     if found then return found.value, nil, found.position end
-    return nil, err, err:details().position
+    -- An error without details has nil in their place.
+    local details = err:details()
+    return nil, err, details and details.position
   end
 end
 
