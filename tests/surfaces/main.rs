@@ -27,6 +27,7 @@ mod cli_backup;
 mod cli_closed_streams;
 mod cli_data;
 mod cli_explore;
+mod cli_foreign_kinds;
 mod cli_fuzz;
 mod cli_history;
 mod cli_init;

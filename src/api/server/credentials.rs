@@ -22,7 +22,7 @@ use super::tokens::{Callers, Tokens};
 use crate::adapters::transport::Secret;
 use crate::core::policy::Actor;
 use crate::core::types::error::{Error, Result};
-use crate::stores::config::{Config, GrpcOptions, LoadOptions};
+use crate::stores::config::{Config, GrpcOptions};
 
 const READ_PERIOD: Duration = Duration::from_secs(1);
 /// Time for which changed files must stay the same, so that a half-written one has no effect.
@@ -62,7 +62,8 @@ impl Sources {
     }
 
     fn read_config_and_files(&mut self) -> Content {
-        let config = self.config.as_ref().map(|path| Config::load(path, LoadOptions::default()));
+        // The node may run with `--skip-foreign-kinds`, and no foreign entry has a say in the credentials.
+        let config = self.config.as_deref().map(Config::load_shared);
         if let Some(Ok(config)) = &config {
             let newest = config.grpc();
             self.options.tokens = newest.map(|it| it.tokens.clone()).unwrap_or_default();

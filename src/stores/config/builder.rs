@@ -261,10 +261,9 @@ impl NewEntry {
         let (namespace, name) = self.split_id(&origin, problems);
 
         // Write the entry as YAML and read it back, so that Rust and YAML share their checks.
-        let skip_foreign_kinds = false;
         let yaml = self.to_yaml(name, auto_start);
         let parsed = read_yaml(yaml, &origin, folder, problems, |fields| {
-            entry::read(fields, namespace, skip_foreign_kinds)
+            entry::read(fields, namespace, entry::Skip::None)
         });
         // YAML can't express the clock of a `store.sql`.
         parsed.map(|parsed| self.with_clock(parsed))

@@ -16,7 +16,7 @@ use super::problem::Origin;
 use super::raft_store::{self, RaftStoreOptions};
 #[cfg(feature = "sql")]
 use super::sql::{self, SqlStoreEntry};
-use super::suggest::did_you_mean;
+use super::suggest::{did_you_mean, nearest};
 #[cfg(feature = "postgres")]
 use crate::adapters::sql::PostgresOptions;
 #[cfg(feature = "sql")]
@@ -188,23 +188,36 @@ pub(super) enum Parsed {
     Skipped(SkippedEntry),
 }
 
+/// Which entries of an unknown kind are left out. The others are problems.
+#[derive(Clone, Copy)]
+pub(super) enum Skip {
+    None,
+    /// Entries that certainly belong to another program.
+    Foreign,
+    All,
+}
+
+impl Skip {
+    fn covers(self, kind: &str) -> bool {
+        match self {
+            _ if KINDS.contains(&kind) => false,
+            Self::None => false,
+            Self::Foreign => !may_be_ours(kind),
+            Self::All => true,
+        }
+    }
+}
+
 /// Reads a configuration entry and reports its problems. Returns None if the entry is unusable.
 ///
 /// If the file has no valid namespace, pass None: the entry is then only checked.
-///
-/// An entry whose kind belongs to another program is skipped if `skip_foreign_kinds` is true, and a problem otherwise.
-pub(super) fn read(
-    mut fields: Fields<'_>,
-    namespace: Option<&str>,
-    skip_foreign_kinds: bool,
-) -> Option<Parsed> {
+pub(super) fn read(mut fields: Fields<'_>, namespace: Option<&str>, skip: Skip) -> Option<Parsed> {
     let origin = fields.origin.clone();
     let text = |value: &FieldValue<'_>| value.text().map(str::to_owned);
     let name = fields.required("name", Example("cache"), text);
     let kind_name = fields.required("kind", Example(STORE_MEMORY), text);
     // A file may have entries of other programs, whose kinds Plimsoll does not know.
-    let is_foreign = kind_name.as_ref().is_some_and(|kind| !KINDS.contains(&kind.as_str()));
-    if is_foreign && skip_foreign_kinds {
+    if kind_name.as_ref().is_some_and(|kind| skip.covers(kind)) {
         // Other programs have other rules for names.
         let id = format!("{}:{}", namespace?, name?);
         return Some(Parsed::Skipped(SkippedEntry { id, kind: kind_name?, origin }));
@@ -273,11 +286,32 @@ fn unsupported_kind_message(kind: &str) -> String {
     let suggestion = did_you_mean(kind, KINDS);
     let is_supported = |kind: &&str| missing_feature(kind).is_none();
     let supported: Vec<_> = KINDS.into_iter().filter(is_supported).collect();
+    let advice = if may_be_ours(kind) {
+        "it may be a policy or a misspelled kind, so only check-config leaves it out with --skip-foreign-kinds"
+    } else {
+        "--skip-foreign-kinds leaves out the entries of other programs"
+    };
     format!(
-        "{kind:?} is not a kind of entry{suggestion} (expected one of {}); --skip-foreign-kinds leaves out the \
-         entries of other programs",
+        "{kind:?} is not a kind of entry{suggestion} (expected one of {}); {advice}",
         supported.join(", ")
     )
+}
+
+/// Returns true if an unknown kind may be a policy, or a misspelling of one of our kinds.
+///
+/// No command may run without such an entry: a configuration without policies allows everything.
+fn may_be_ours(kind: &str) -> bool {
+    let kind = kind.trim().to_ascii_lowercase();
+    if kind.starts_with(SECURITY_POLICY) {
+        return true;
+    }
+    match nearest(&kind, KINDS) {
+        Some(SECURITY_POLICY) => true,
+        // A long name may differ in many characters, so the likeness has to be mutual. Otherwise
+        // `env.storage.memory` would count as `store.memory`.
+        Some(ours) => nearest(ours, [kind.as_str()]).is_some(),
+        None => false,
+    }
 }
 
 /// Returns the Cargo feature that this build lacks for an entry kind such as `store.sql`, or None.

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use super::cluster::{self, ClusterOptions, GrpcOptions};
 use super::crdt_store::CrdtStoreOptions;
-use super::entry::{self, EntryKind, Parsed, RegistryEntry, SkippedEntry};
+use super::entry::{self, EntryKind, Parsed, RegistryEntry, Skip, SkippedEntry};
 use super::entry_id::{self, EntryId};
 use super::environment::Environment;
 use super::fields::{Context, Example, Fields};
@@ -25,9 +25,18 @@ use crate::core::types::error::{Error, Result};
 #[derive(Clone, Debug, Default)]
 pub struct LoadOptions {
     /// True to skip entries with an unknown `kind` instead of rejecting them, for files shared with other programs.
+    ///
+    /// This also skips a policy whose kind is unknown or misspelled, and a configuration without policies allows
+    /// everything. Check [`Config::skipped`] before you open the configuration.
     pub skip_foreign_kinds: bool,
     /// Source of the variables in `${env:NAME}`.
     pub environment: Environment,
+}
+
+impl LoadOptions {
+    const fn skip(&self) -> Skip {
+        if self.skip_foreign_kinds { Skip::All } else { Skip::None }
+    }
 }
 
 /// Validated configuration: its stores, databases and policies, and the options of the cluster.
@@ -56,7 +65,16 @@ impl Config {
     /// `file`, `line`, `column` and `field` describe the first problem.
     pub fn load(path: impl AsRef<Path>, options: LoadOptions) -> Result<Self> {
         let sources = source::read(path.as_ref()).map_err(problem::into_error)?;
-        Self::from_sources(&sources, &options)
+        Self::from_sources(&sources, &options.environment, options.skip())
+    }
+
+    /// Reads a configuration that other programs share, and leaves out their entries.
+    ///
+    /// Unlike [`LoadOptions::skip_foreign_kinds`], this rejects a kind that may be a policy or a misspelling.
+    #[allow(dead_code, reason = "only the command line and the server need it")]
+    pub(crate) fn load_shared(path: &Path) -> Result<Self> {
+        let sources = source::read(path).map_err(problem::into_error)?;
+        Self::from_sources(&sources, &Environment::default(), Skip::Foreign)
     }
 
     /// Reads a configuration from YAML text. Relative paths in the text start at `folder`. `file_name` is the name of
@@ -71,7 +89,7 @@ impl Config {
         options: LoadOptions,
     ) -> Result<Self> {
         let source = Source::new(file_name.into(), folder.as_ref(), text.to_owned());
-        Self::from_sources(&[source], &options)
+        Self::from_sources(&[source], &options.environment, options.skip())
     }
 
     /// Returns the configuration that Plimsoll uses if there is no other.
@@ -134,11 +152,11 @@ impl Config {
         Self { cluster: Some(cluster), has_any_store: true, ..Self::default() }
     }
 
-    fn from_sources(sources: &[Source], options: &LoadOptions) -> Result<Self> {
+    fn from_sources(sources: &[Source], environment: &Environment, skip: Skip) -> Result<Self> {
         let mut config = Self::default();
         let mut problems = Vec::new();
         for source in sources {
-            config.add_file(source, options, &mut problems);
+            config.add_file(source, environment, skip, &mut problems);
         }
         config.checked(problems)
     }
@@ -167,7 +185,13 @@ impl Config {
     }
 
     /// Adds the entries and the cluster options of a file.
-    fn add_file(&mut self, source: &Source, options: &LoadOptions, problems: &mut Vec<Problem>) {
+    fn add_file(
+        &mut self,
+        source: &Source,
+        environment: &Environment,
+        skip: Skip,
+        problems: &mut Vec<Problem>,
+    ) {
         let root = match yaml::parse(&source.file, &source.text, problems) {
             Ok(Some(root)) => root,
             Ok(None) => {
@@ -179,16 +203,16 @@ impl Config {
         let context = Context {
             file: &source.file,
             folder: &source.folder,
-            environment: Some(&options.environment),
+            environment: Some(environment),
             problems: RefCell::default(),
         };
         if let Some(fields) = Fields::new(&context, &root, FieldPath::default()) {
-            self.add_fields(fields, options.skip_foreign_kinds);
+            self.add_fields(fields, skip);
         }
         problems.extend(context.problems.into_inner());
     }
 
-    fn add_fields(&mut self, mut fields: Fields<'_>, skip_foreign_kinds: bool) {
+    fn add_fields(&mut self, mut fields: Fields<'_>, skip: Skip) {
         fields.required("version", Example("\"1.0\""), |value| match value.text()? {
             "1.0" => Ok(()),
             other => {
@@ -204,7 +228,7 @@ impl Config {
         }
         fields.report_if_missing("entries", Example("[]"));
         for entry in fields.mappings("entries", Example("[]")) {
-            self.add(entry::read(entry, namespace.as_deref(), skip_foreign_kinds));
+            self.add(entry::read(entry, namespace.as_deref(), skip));
         }
         fields.report_unknown_fields();
     }

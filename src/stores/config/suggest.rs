@@ -3,7 +3,7 @@
 use crate::core::types::limits::ENTRY_ID_PART_BYTES_MAX;
 
 /// Returns the known name that is most similar, or None if none is similar enough.
-fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub(super) fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     if name.len() > NAME_BYTES_MAX {
         return None;
     }

@@ -290,6 +290,7 @@ fn load_config(folder: &FolderArgs, path: Option<&Path>) -> Result<Config, Error
             Err(Error::invalid("--folder and --config exclude each other; leave one out"))
         }
         (Some(folder), None) => Config::for_folder(folder),
+        (None, Some(path)) if folder.skip_foreign_kinds => Config::load_shared(path),
         (None, Some(path)) => Config::load(path, LoadOptions::default()),
         (None, None) => {
             // A command that honors the variable does not get here.

@@ -234,13 +234,18 @@ pub struct ConfigArgs {
     pub actor: ActorArgs,
 }
 
-/// The option `--folder`, which takes the place of a configuration.
+/// The options that accompany `--config` in every command. `--folder` takes its place.
 #[derive(Debug, Args)]
 pub struct FolderArgs {
     /// A data folder without a configuration, as a program opens it with open_folder. Each name, such as jobs, is a
     /// Raft store
     #[arg(long = "folder", help_heading = LOCATION, value_name = "DIR", value_hint = ValueHint::DirPath, value_parser = parse_path())]
     pub data_folder: Option<PathBuf>,
+
+    /// Leave out the entries of other programs in the configuration. An unknown kind that starts with
+    /// security.policy, or resembles a kind of Plimsoll, stays an error
+    #[arg(long, help_heading = LOCATION)]
+    pub skip_foreign_kinds: bool,
 }
 
 impl FolderArgs {
@@ -296,6 +301,9 @@ impl ConfigArgs {
         for (name, value) in &actor.meta {
             let value = json::to_text("value", value).expect("it was read from JSON");
             push("--actor-meta", shell_word(format!("{name}={value}").as_bytes()));
+        }
+        if self.folder.skip_foreign_kinds {
+            words += " --skip-foreign-kinds";
         }
         words
     }
@@ -405,7 +413,7 @@ pub struct CheckConfigArgs {
     /// A YAML file, or a folder of _index.yaml files
     #[arg(value_hint = ValueHint::AnyPath)]
     pub path: PathBuf,
-    /// Skip entries of kinds that are not stores or databases, and list them
+    /// Skip all entries of unknown kinds, and list them
     #[arg(long)]
     pub skip_foreign_kinds: bool,
 }
