@@ -49,6 +49,28 @@ fn script_gets_the_arguments_after_its_name() {
 }
 
 #[test]
+fn folder_after_the_script_reaches_it_with_a_warning() {
+    let folder = TempDir::new().unwrap();
+    fs::write(folder.path().join("s.lua"), "io.write(table.concat(arg, ' '))").unwrap();
+    for (line, printed, warns) in [
+        ("run s.lua --folder data", "--folder data", true),
+        ("run s.lua --folder=data a", "--folder=data a", true),
+        ("run s.lua --actor ann --folder data", "--folder data", true),
+        ("--actor ann run s.lua --folder data", "--folder data", true),
+        // In these lines, the option is clearly meant for the one that gets it.
+        ("run --folder data s.lua", "", false),
+        ("run --folder data s.lua --folder out", "--folder out", false),
+        ("run s.lua -- --folder data", "--folder data", false),
+        ("run -- s.lua --folder data", "--folder data", false),
+        ("run s.lua a --folder data", "a --folder data", false),
+    ] {
+        let ran = run(&folder, &Vec::from_iter(line.split(' ')));
+        assert_eq!((ran.code, &*ran.stdout), (0, printed), "{line}: {ran:?}");
+        assert_eq!(ran.stderr.contains("write it before the script"), warns, "{line}: {ran:?}");
+    }
+}
+
+#[test]
 fn mistyped_option_is_not_stored() {
     let folder = TempDir::new().unwrap();
     for (arguments, code) in [

@@ -4,7 +4,7 @@
 //!   front.
 //! - All words after the script of `run` belong to the script, so `--` is inserted before them. There is one
 //!   exception, which keeps old command lines working: options that directly follow the script belong to
-//!   `run`, if `run` can use them.
+//!   `run`, if `run` can use them. `--folder` does not, because older scripts may have an option of that name.
 
 use std::ffi::{OsStr, OsString};
 
@@ -12,15 +12,10 @@ use clap::{Arg, ArgAction, Command};
 
 /// Reorders command-line arguments for clap: the subcommand first, and `--` before the arguments of
 /// a script.
-pub(super) fn in_clap_order(cli: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
-    // `plimsoll --json get` becomes `plimsoll get --json`, because clap expects the command first.
-    if let Some(command) = command_position(cli, &words) {
-        words[1..=command].rotate_right(1);
-    }
+pub(super) fn in_clap_order(cli: &Command, words: Vec<OsString>) -> Vec<OsString> {
+    let mut words = with_command_first(cli, words);
     // The words after the script of `run` belong to the script. After `--`, clap leaves them unchanged.
-    if words.get(1).is_some_and(|name| name == RUN)
-        && let Some(run) = cli.find_subcommand(RUN)
-        && let Some(ScriptPosition { arguments_start, .. }) = ScriptPosition::find(run, &words)
+    if let Some(ScriptPosition { arguments_start, .. }) = ScriptPosition::find(cli, &words)
         && words.get(arguments_start).is_some_and(|word| word != "--")
     {
         words.insert(arguments_start, "--".into());
@@ -28,10 +23,25 @@ pub(super) fn in_clap_order(cli: &Command, mut words: Vec<OsString>) -> Vec<OsSt
     words
 }
 
+/// Turns `plimsoll --json get` into `plimsoll get --json`, because clap expects the command first.
+fn with_command_first(cli: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
+    if let Some(command) = command_position(cli, &words) {
+        words[1..=command].rotate_right(1);
+    }
+    words
+}
+
+/// Returns true if the script gets a `--folder` that stands where `run` reads its other options.
+///
+/// It takes the words as the user has typed them, because an inserted `--` would look like the user's own.
+pub(super) fn passes_folder_to_script(cli: &Command, typed: &[OsString]) -> bool {
+    let words = with_command_first(cli, typed.to_vec());
+    ScriptPosition::find(cli, &words).is_some_and(|script| script.gets_folder)
+}
+
 /// Returns true if `--config` follows the script, as in `plimsoll run s.lua --config c`.
 pub(super) fn has_config_after_script(cli: &Command, words: &[OsString]) -> bool {
-    let script = cli.find_subcommand(RUN).and_then(|run| ScriptPosition::find(run, words));
-    script.is_some_and(|script| {
+    ScriptPosition::find(cli, words).is_some_and(|script| {
         let mut options = words[script.position + 1..script.arguments_start].iter();
         options.any(|word| long_option_name(word).is_some_and(|name| name == "config"))
     })
@@ -54,11 +64,14 @@ struct ScriptPosition {
     position: usize,
     /// Index at which the script's own arguments start.
     arguments_start: usize,
+    /// True if the options of `run` after the script end at `--folder`.
+    gets_folder: bool,
 }
 
 impl ScriptPosition {
     /// Finds the script. Returns None if the words contain no script, or if `--` already stands before it.
-    fn find(run: &Command, words: &[OsString]) -> Option<Self> {
+    fn find(cli: &Command, words: &[OsString]) -> Option<Self> {
+        let run = cli.find_subcommand(words.get(1)?).filter(|command| command.get_name() == RUN)?;
         // The script is the first word after `plimsoll run` that belongs to no option.
         let mut position = 2;
         let mut options = Vec::new();
@@ -70,39 +83,36 @@ impl ScriptPosition {
         if words[position] == "--" {
             return None;
         }
-        let arguments_start = skip_run_options(run, words, position + 1, &options);
-        Some(Self { position, arguments_start })
+        let mut script = Self { position, arguments_start: position + 1, gets_folder: false };
+        script.skip_run_options(run, words, &options);
+        Some(script)
     }
-}
 
-/// Skips the options directly after the script that `run` can use itself. Returns the next index.
-fn skip_run_options(
-    run: &Command,
-    words: &[OsString],
-    start: usize,
-    before_script: &[&Arg],
-) -> usize {
-    let mut options = before_script.to_vec();
-    let mut next = start;
-    let mut accepted_end = start;
-    while let Some(option) = words.get(next).and_then(|word| option_of(run, word)) {
-        let Some(count) = word_count(option, words, next) else { break };
-        let is_value_an_option = count > 1 && long_option_name(&words[next + 1]).is_some();
-        let is_duplicate = !is_repeatable(option) && before_script.contains(&option);
-        // In old command lines, this word belongs to the script.
-        let is_new = option.get_long() == Some("folder");
-        if is_value_an_option || is_duplicate || is_new {
-            break;
-        }
-        options.push(option);
-        next += count;
-        // An option such as `--time` counts only once the required `--sandbox` has appeared.
-        let after_script = &options[before_script.len()..];
-        if after_script.iter().all(|option| is_requirement_met(option, &options)) {
-            accepted_end = next;
+    /// Skips the options directly after the script that `run` can use itself.
+    fn skip_run_options(&mut self, run: &Command, words: &[OsString], before_script: &[&Arg]) {
+        let mut options = before_script.to_vec();
+        let mut next = self.arguments_start;
+        while let Some(option) = words.get(next).and_then(|word| option_of(run, word)) {
+            let Some(count) = word_count(option, words, next) else { break };
+            let is_value_an_option = count > 1 && long_option_name(&words[next + 1]).is_some();
+            let is_duplicate = !is_repeatable(option) && before_script.contains(&option);
+            if is_value_an_option || is_duplicate {
+                break;
+            }
+            // Scripts of 0.1.1, which had no such option, may rely on getting this word.
+            if option.get_long() == Some("folder") {
+                self.gets_folder = true;
+                break;
+            }
+            options.push(option);
+            next += count;
+            // An option such as `--time` counts only once the required `--sandbox` has appeared.
+            let after_script = &options[before_script.len()..];
+            if after_script.iter().all(|option| is_requirement_met(option, &options)) {
+                self.arguments_start = next;
+            }
         }
     }
-    accepted_end
 }
 
 /// Returns true if `options` contains the option that `option` requires, or if it requires none.
