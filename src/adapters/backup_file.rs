@@ -4,6 +4,9 @@
 //! complete. Until then an older backup stays intact, and simultaneous backups do not mix. Pipes, devices and
 //! standard output receive the data as it arrives. If the target is a symbolic link, the backup goes to the
 //! file behind the link.
+//!
+//! On macOS, a sync is `F_FULLFSYNC`, which network shares do not support. A backup then makes do with
+//! `fsync`. A data folder does not, because an acknowledged write must outlast a power failure.
 
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, IsTerminal as _};
@@ -63,8 +66,47 @@ impl BackupFile {
         let Kind::Replacement { partial, target } = self.kind else { return Ok(()) };
         partial.persist(&target).map_err(|error| not_replaced(&self.path, &error.error))?;
         // Some file systems can't sync a folder. The content of the backup is already on disk.
-        let _ = File::open(folder_of(&target)).and_then(|folder| folder.sync_all());
+        let _ = File::open(folder_of(&target)).and_then(|folder| sync(&folder));
         Ok(())
+    }
+}
+
+/// Makes a backup file, or its folder, as durable as its file system allows.
+pub(crate) fn sync(file: &File) -> io::Result<()> {
+    let synced = file.sync_all();
+    // On other systems, that call was `fsync` already.
+    #[cfg(unix)]
+    if cfg!(target_vendor = "apple") {
+        return or_if_unsupported(synced, || fsync(file));
+    }
+    synced
+}
+
+/// Calls `weaker_sync` only if the file system has not attempted the full sync.
+///
+/// After a failed sync, the system may have dropped the data, and a second sync would succeed.
+#[cfg(unix)]
+fn or_if_unsupported(
+    full_sync: io::Result<()>,
+    weaker_sync: impl FnOnce() -> io::Result<()>,
+) -> io::Result<()> {
+    // Each file system has its own error for an unknown request: SMB has ENOTSUP, WebDAV and FUSE have
+    // EINVAL, and others ENOTTY. On macOS, EOPNOTSUPP is not the same number as ENOTSUP.
+    const UNSUPPORTED: [i32; 4] = [libc::ENOTSUP, libc::EOPNOTSUPP, libc::EINVAL, libc::ENOTTY];
+    match full_sync.as_ref().err().and_then(io::Error::raw_os_error) {
+        Some(code) if UNSUPPORTED.contains(&code) => weaker_sync(),
+        _ => full_sync,
+    }
+}
+
+#[cfg(unix)]
+#[expect(unsafe_code, reason = "on macOS, the standard library lacks `fsync`")]
+fn fsync(file: &File) -> io::Result<()> {
+    use std::os::fd::AsRawFd as _;
+    // SAFETY: the descriptor is open, and the call touches no memory.
+    match unsafe { libc::fsync(file.as_raw_fd()) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
     }
 }
 
@@ -193,3 +235,39 @@ fn keep_owner(_: &File, _: &Metadata) {}
 const PARTIAL: &str = ".plimsoll-backup-";
 /// Maximum number of symbolic links to follow. Linux has the same limit.
 const LINKS_MAX: u32 = 40;
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+
+    fn failure(code: i32) -> io::Result<()> {
+        Err(io::Error::from_raw_os_error(code))
+    }
+
+    #[test]
+    fn fsync_replaces_a_sync_that_is_unsupported() {
+        let file = tempfile::tempfile().unwrap();
+        for code in [libc::ENOTSUP, libc::EOPNOTSUPP, libc::EINVAL, libc::ENOTTY] {
+            or_if_unsupported(failure(code), || fsync(&file)).unwrap();
+            let error = or_if_unsupported(failure(code), || failure(libc::EIO)).unwrap_err();
+            assert_eq!(error.raw_os_error(), Some(libc::EIO));
+        }
+    }
+
+    #[test]
+    fn fsync_follows_no_sync_that_was_attempted() {
+        let second_sync = || panic!("the file is synced twice");
+        or_if_unsupported(Ok(()), second_sync).unwrap();
+        for code in [libc::EIO, libc::ENOSPC, libc::EDQUOT, libc::ETIMEDOUT, libc::ESTALE] {
+            let error = or_if_unsupported(failure(code), second_sync).unwrap_err();
+            assert_eq!(error.raw_os_error(), Some(code));
+        }
+    }
+
+    #[test]
+    fn fsync_returns_the_error_of_the_system() {
+        let (socket, _other_end) = std::os::unix::net::UnixStream::pair().unwrap();
+        let file = File::from(std::os::fd::OwnedFd::from(socket));
+        assert!(fsync(&file).unwrap_err().raw_os_error().is_some());
+    }
+}

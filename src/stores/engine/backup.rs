@@ -14,7 +14,7 @@ use tokio::task::spawn_blocking;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::Plimsoll;
-use crate::adapters::backup_file::BackupFile;
+use crate::adapters::backup_file::{self, BackupFile};
 use crate::core::types::error::{Error, Result};
 #[cfg(feature = "cli")]
 use crate::network::client::{Backup, Client};
@@ -157,7 +157,7 @@ fn write_chunks(
     bytes += checksum.len();
     write_all(&mut file, &checksum)?;
     if file.metadata()?.is_file() {
-        file.sync_all()?;
+        backup_file::sync(&file)?;
     }
     Ok(bytes)
 }
