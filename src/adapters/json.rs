@@ -15,10 +15,12 @@
 //! Some values have no JSON form and cause an error: NaN, infinities, strings and names that are not UTF-8, and tables
 //! with other or mixed keys. [`payload`] encodes such values with escapes.
 
+#[cfg(feature = "grpc")]
+pub(crate) mod envelope;
 pub mod payload;
 mod text;
 
-#[cfg(any(feature = "grpc", feature = "lua-api"))]
+#[cfg(feature = "lua-api")]
 pub(crate) use text::Tokens;
 #[cfg(feature = "lua-api")]
 pub(crate) use text::float_round_trips;

@@ -494,6 +494,25 @@ mod in_stores {
     }
 
     #[tokio::test]
+    async fn write_stops_serializing_at_the_limit_for_values() {
+        struct Endless;
+        impl serde::Serialize for Endless {
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                let item = |number| {
+                    assert!(number < 2_000, "the limit was passed long ago");
+                    ["x".repeat(1_000)]
+                };
+                serializer.collect_seq((0..).map(item))
+            }
+        }
+        for handle in handles().await {
+            let error = handle.set_as("k", &Endless, None).await.unwrap_err();
+            assert_eq!(error.detail("limit"), Some(&plimsoll::limits::VALUE_BYTES_MAX.into()));
+            assert_eq!(error.outcome(), Some(Outcome::None));
+        }
+    }
+
+    #[tokio::test]
     async fn handle_rejects_unsupported_types_and_mismatched_values() {
         for handle in handles().await {
             let error = handle.set_as("k", &[u64::MAX], None).await.unwrap_err();

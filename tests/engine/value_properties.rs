@@ -34,6 +34,14 @@ fn value() -> impl Strategy<Value = Value> {
     })
 }
 
+/// Copies a value key by key. A decoded table remembers its bytes, so encoding it again would prove nothing.
+fn rebuilt(value: &Value) -> Value {
+    let Value::Table(table) = value else { return value.clone() };
+    let items = (1..).map(TableKey::Integer).zip(table.array());
+    let others = table.non_array_pairs().map(|(key, value)| (key.clone(), value));
+    Value::Table(items.chain(others).map(|(key, value)| (key, rebuilt(value))).collect())
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -41,7 +49,7 @@ proptest! {
     fn value_round_trips_unchanged(value in value()) {
         let encoded = Encoded::new(&value).unwrap();
         prop_assert_eq!(&encoded.decode(), &value);
-        prop_assert_eq!(&Encoded::new(&encoded.decode()).unwrap(), &encoded);
+        prop_assert_eq!(&Encoded::new(&rebuilt(&encoded.decode())).unwrap(), &encoded);
         prop_assert_eq!(Encoded::from_bytes(encoded.as_bytes().clone()).unwrap(), encoded);
     }
 
@@ -72,7 +80,7 @@ proptest! {
     #[test]
     fn decoder_accepts_only_canonical_encodings(bytes in vec(prop_oneof![0..7_u8, any::<u8>()], 0..40)) {
         if let Ok(encoded) = Encoded::from_bytes(bytes.clone().into()) {
-            let again = Encoded::new(&encoded.decode()).unwrap();
+            let again = Encoded::new(&rebuilt(&encoded.decode())).unwrap();
             prop_assert_eq!(again.as_bytes(), &bytes);
         }
     }

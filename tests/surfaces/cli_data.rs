@@ -6,6 +6,8 @@ use std::process::Child;
 
 use tempfile::{TempDir, tempdir};
 
+#[cfg(target_os = "linux")]
+use crate::support::program::{PLIMSOLL, command};
 use crate::support::program::{Ran, finish, plimsoll, run};
 use crate::support::wait::wait_until;
 
@@ -97,6 +99,32 @@ fn later_line_wins_and_expired_entry_is_skipped() {
 fn import_splits_large_values_over_transactions() {
     let line = |key| format!("{{\"key\":\"{key}\",\"value\":\"{}\"}}\n", "v".repeat(400_000));
     assert_round_trip(&tempdir().unwrap(), RAFT, &(0..4).map(line).collect::<String>());
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn commands_pass_large_documents_on_in_little_memory() {
+    let folder = tempdir().unwrap();
+    let in_100_mib = |arguments: &[&str], input: &str| {
+        let script = r#"ulimit -d 102400; TOKIO_WORKER_THREADS=2 exec "$0" "$@""#;
+        let arguments = [&["-c", script, PLIMSOLL], arguments].concat();
+        finish(&mut command("sh", &folder, &arguments), input.as_bytes())
+    };
+    // As a tree, each record takes two kilobytes.
+    let records = |count| format!("[{}]", vec![r#"{"":true,"a":null}"#; count].join(","));
+    let line = |value: &str| format!("{{\"key\":\"k\",\"value\":{value}}}\n");
+    let largest = line(&records(60_000));
+    assert_eq!(in_100_mib(&["import", SQL, "-"], &largest).code, 0);
+    assert!(in_100_mib(&["export", SQL], "").stdout == largest);
+
+    let oversized = records(400_000);
+    let import = in_100_mib(&["import", SQL, "-"], &line(&oversized));
+    assert!(
+        import.code == 2 && import.stderr.contains("line 1: the value is too large"),
+        "{import:?}"
+    );
+    let set = in_100_mib(&["set", SQL, "k", "--json", "-"], &oversized);
+    assert!(set.code == 2 && set.stderr.contains("the value is too large"), "{set:?}");
 }
 
 #[test]

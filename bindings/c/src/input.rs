@@ -41,7 +41,7 @@ impl Text {
         let text = json::check(text.strip_prefix('\u{feff}').unwrap_or(text).as_bytes())?;
         json::check_numbers(text)?;
         // The errors of payloads are `INTERNAL`, because they normally come from a database.
-        payload::decode_shaped(text.as_bytes()).map_err(|error| {
+        payload::decode_attached(text, &[]).map_err(|error| {
             let details = error.details().iter();
             details.fold(Error::invalid(error.message()), |invalid, (name, value)| {
                 invalid.with_detail(name, value.clone())

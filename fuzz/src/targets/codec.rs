@@ -15,7 +15,7 @@ use plimsoll::kv::{Action, Command, QualifiedKey, StateMachine, Write};
 use plimsoll::kv_api::Cursor;
 use plimsoll::limits::REVISION_MAX;
 use plimsoll::sql::{Identifier, payload};
-use plimsoll::value::Encoded;
+use plimsoll::value::{Encoded, Table, TableKey, Value};
 
 use super::input::Input;
 
@@ -34,7 +34,7 @@ pub fn run(data: &[u8]) {
 
 fn value(bytes: &[u8]) {
     let Ok(encoded) = Encoded::from_bytes(Bytes::copy_from_slice(bytes)) else { return };
-    let value = encoded.decode();
+    let value = rebuilt(&encoded.decode());
     assert_eq!(Encoded::with_shape(&value, &encoded.shape()).unwrap(), encoded);
     assert_eq!(encoded.decode(), value);
     let payload = payload::encode(&value).unwrap();
@@ -159,4 +159,15 @@ fn primitives(bytes: &[u8]) {
         let after = content.len() - reader.remaining();
         assert_eq!(writer.as_slice()[before..], content[before..after]);
     }
+}
+
+/// Copies a value key by key. A decoded table remembers its bytes, so encoding it again would prove nothing.
+fn rebuilt(value: &Value) -> Value {
+    let Value::Table(table) = value else { return value.clone() };
+    let mut copy: Table =
+        (1..).map(TableKey::Integer).zip(table.array().iter().map(rebuilt)).collect();
+    for (key, value) in table.non_array_pairs() {
+        copy.insert(key.clone(), rebuilt(value));
+    }
+    copy.into()
 }

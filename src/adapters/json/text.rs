@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use serde::de::IgnoredAny;
+use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::JSON_DEPTH_MAX;
@@ -29,8 +29,7 @@ pub(super) fn no_json(problem: impl fmt::Display) -> Error {
 /// `INVALID` if the text is not JSON, has an invalid `\u` escape, or is nested deeper than [`JSON_DEPTH_MAX`].
 pub fn check(text: &[u8]) -> Result<&str> {
     if let Err(error) = serde_json::from_slice::<IgnoredAny>(text) {
-        // Parsing again into values gives a more precise message.
-        let precise_error = serde_json::from_slice::<serde_json::Value>(text).err();
+        let precise_error = serde_json::from_slice::<Discarded>(text).err();
         return Err(no_json(precise_error.unwrap_or(error)));
     }
     let text = str::from_utf8(text).map_err(no_json)?;
@@ -41,7 +40,7 @@ pub fn check(text: &[u8]) -> Result<&str> {
             b']' | b'}' => depth -= 1,
             // The syntax check above does not decode `\u` escapes, so reject unpaired surrogates here.
             b'"' if token.contains("\\u") => {
-                serde_json::from_str::<String>(token).map_err(no_json)?;
+                serde_json::from_str::<Discarded>(token).map_err(no_json)?;
             }
             _ => {}
         }
@@ -50,6 +49,57 @@ pub fn check(text: &[u8]) -> Result<&str> {
         }
     }
     Ok(text)
+}
+
+/// A JSON value that is decoded, but not kept. Its errors are more precise than those of [`IgnoredAny`].
+struct Discarded;
+
+impl<'de> Deserialize<'de> for Discarded {
+    fn deserialize<D: Deserializer<'de>>(json: D) -> Result<Self, D::Error> {
+        json.deserialize_any(Self)
+    }
+}
+
+impl<'de> Visitor<'de> for Discarded {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("JSON")
+    }
+
+    fn visit_unit<E>(self) -> Result<Self, E> {
+        Ok(Self)
+    }
+
+    fn visit_bool<E>(self, _: bool) -> Result<Self, E> {
+        Ok(Self)
+    }
+
+    fn visit_i64<E>(self, _: i64) -> Result<Self, E> {
+        Ok(Self)
+    }
+
+    fn visit_u64<E>(self, _: u64) -> Result<Self, E> {
+        Ok(Self)
+    }
+
+    fn visit_f64<E>(self, _: f64) -> Result<Self, E> {
+        Ok(Self)
+    }
+
+    fn visit_str<E>(self, _: &str) -> Result<Self, E> {
+        Ok(Self)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<Self, A::Error> {
+        while array.next_element::<Self>()?.is_some() {}
+        Ok(Self)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self, A::Error> {
+        while object.next_entry::<Self, Self>()?.is_some() {}
+        Ok(Self)
+    }
 }
 
 /// Checks that a [`Value`](crate::value::Value) can hold every number of a JSON text exactly.
@@ -64,7 +114,7 @@ pub fn check_numbers(text: &str) -> Result<()> {
     match Tokens(text).filter(is_number).find(|number| !is_stored_exactly(number)) {
         None => Ok(()),
         Some(number) => Err(Error::invalid(format!(
-            "the number {number} would be rounded; write it as a string, in quotes"
+            "the number {number:.FLOAT_DIGITS_MAX$} would be rounded; write it as a string, in quotes"
         ))),
     }
 }
@@ -114,8 +164,7 @@ pub(crate) fn float_round_trips(number: &str, float: f64) -> bool {
 /// Returns the digits of a number without its exponent, and without zeros at both ends.
 fn significant_digits(number: &str) -> String {
     let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
-    let digits: String = mantissa.chars().filter(char::is_ascii_digit).collect();
-    digits.trim_matches('0').to_owned()
+    mantissa.trim_matches(['-', '0', '.']).replace('.', "")
 }
 
 /// Iterator over the tokens of a valid JSON text.

@@ -185,7 +185,7 @@ impl Transaction {
         self.try_each(|operation| {
             check_key(operation.key())?;
             if let Operation::Put { key, value, .. } = operation {
-                payloads.push(encode(value, self.shapes.get(key))?);
+                payloads.push(encode(value, self.shapes.packed(key))?);
             }
             Ok(())
         })?;

@@ -17,8 +17,10 @@ use crate::core::types::entry::{
     Change, Condition, Key, Operation, OperationResult, PutOptions, Shapes, Ttl, Version,
 };
 use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
-use crate::core::types::limits::{SERVER_IDLE_MS_MAX, SERVER_WATCHES_MAX};
-use crate::core::types::value::Value;
+use crate::core::types::limits::{
+    SERVER_IDLE_MS_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
+};
+use crate::core::types::value::{Encoded, Shape, Value};
 use crate::network::node::{GaugeGuard, ServerMetrics};
 use crate::stores::store::{Backend, StoreHandle, Watch, WatchQuery};
 
@@ -34,6 +36,7 @@ pub(super) const POSITION: &str = "plimsoll-position";
 /// State that all callers of a server share.
 pub(super) struct Shared {
     signer: SessionSigner,
+    watches_max: usize,
     watch_permits: Arc<Semaphore>,
     metrics: Arc<ServerMetrics>,
     /// Channel that closes when the server stops.
@@ -85,11 +88,13 @@ struct OpenWatch {
 impl Shared {
     pub fn new(
         cluster_secret: Option<&Secret>,
+        watches_max: usize,
         metrics: Arc<ServerMetrics>,
         stopped: watch::Receiver<()>,
     ) -> Result<Self> {
-        let watch_permits = Arc::new(Semaphore::new(SERVER_WATCHES_MAX));
-        Ok(Self { signer: SessionSigner::new(cluster_secret)?, watch_permits, metrics, stopped })
+        let signer = SessionSigner::new(cluster_secret)?;
+        let watch_permits = Arc::new(Semaphore::new(watches_max));
+        Ok(Self { signer, watches_max, watch_permits, metrics, stopped })
     }
 
     /// Executes a write without a request id, and answers it before a stopping server disconnects.
@@ -150,7 +155,12 @@ impl Caller {
         Ok(match (operation, request_id) {
             (Operation::Put { key, value, options }, None) => {
                 let store = self.store(store).await?;
-                let put = store.put_shaped(key.as_str(), value, shapes.get(&key), options);
+                // A program's own store may match on the shape.
+                let shape = match self.stores {
+                    Stores::Engine(_) => shapes.packed(&key),
+                    Stores::One(_) => shapes.get(&key),
+                };
+                let put = store.put_shaped(key.as_str(), value, shape, options);
                 OperationResult::Put(self.shared.answer_before_stop(put).await?)
             }
             (Operation::Delete { key, if_version }, None) => {
@@ -198,8 +208,9 @@ impl Caller {
     ) -> Result<BoxStream<'static, Result<(Change, Shapes)>>> {
         let query = WatchQuery { prefix, after: after.map(Version::parse).transpose()? };
         let permit = Arc::clone(&self.shared.watch_permits).try_acquire_owned().map_err(|_| {
-            let message = format!("the server has {SERVER_WATCHES_MAX} open watches; close some");
-            Error::new(ErrorKind::RateLimited, message).with_detail("limit", SERVER_WATCHES_MAX)
+            let limit = self.shared.watches_max;
+            let message = format!("the server has {limit} open watches; close some");
+            Error::new(ErrorKind::RateLimited, message).with_detail("limit", limit)
         })?;
         let store = self.store(store).await?;
         let mut open = OpenWatch {
@@ -304,6 +315,41 @@ impl WriteFields<'_> {
             }
         }
     }
+}
+
+/// Collects the operations of a transaction, with the shapes of their values, while they are parsed.
+///
+/// It stops after the first operation beyond a limit, which is enough for the store to reject them all.
+pub(super) fn read_operations(
+    parsed: impl Iterator<Item = Result<(Operation, Shape)>>,
+) -> Result<(Vec<Operation>, Shapes)> {
+    let mut operations = Vec::new();
+    let mut shapes = Shapes::default();
+    let mut bytes = 0;
+    for (index, parsed) in (1_usize..).zip(parsed) {
+        let with_index = |error: Error| error.with_detail("index", index);
+        let (operation, shape) = parsed.map_err(with_index)?;
+        if let Operation::Put { key, value, .. } = &operation {
+            bytes += Encoded::with_shape(value, &shape).map_err(with_index)?.len();
+            shapes.insert(key, shape);
+        }
+        operations.push(operation);
+        if index > TRANSACTION_OPERATIONS_MAX || bytes > TRANSACTION_BYTES_MAX {
+            break;
+        }
+    }
+    Ok((operations, shapes))
+}
+
+/// Rejects a huge key, version or other text before it is copied, or quoted in an error.
+pub(super) fn check_field_size(name: &str, bytes: usize) -> Result<()> {
+    // No valid field comes near this size. Below it, the field's own check names the problem better.
+    const FIELD_BYTES_MAX: usize = VALUE_BYTES_MAX / 4;
+    if bytes <= FIELD_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!("the field {name} has {bytes} bytes, the limit is {FIELD_BYTES_MAX}");
+    Err(Error::invalid(message).with_detail("limit", FIELD_BYTES_MAX).with_detail("actual", bytes))
 }
 
 impl CallError {

@@ -3,7 +3,6 @@
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use hyper::service::service_fn;
@@ -16,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout};
 use tokio_rustls::TlsAcceptor;
 
-use super::budget::Budget;
+use super::budget::{Budget, ServerBudget};
 use super::caller::{Caller, GRACE_TIME, Shared};
 use super::executor::{Calls, TURN_BYTES};
 use super::router::{Peer, Router};
@@ -26,7 +25,7 @@ use crate::adapters::fork::Marked;
 use crate::core::policy::Actor;
 use crate::core::types::error::{Error, ErrorKind};
 use crate::core::types::limits::{
-    CLIENT_REQUESTS_MAX, CONNECTIONS_MAX, HANDSHAKE_MS_MAX, HTTP_HEAD_BYTES_MAX, SERVER_IDLE_MS_MAX,
+    CLIENT_REQUESTS_MAX, HANDSHAKE_MS_MAX, HTTP_HEAD_BYTES_MAX, SERVER_IDLE_MS_MAX,
 };
 use crate::network::node::spare_files;
 
@@ -55,10 +54,11 @@ pub(super) async fn serve(
     listener: Marked<TcpListener>,
     tls: watch::Receiver<Option<TlsAcceptor>>,
     router: Router,
+    budget: Arc<ServerBudget>,
     mut stopped: watch::Receiver<()>,
 ) {
-    let limit = spare_files().clamp(CONNECTIONS_MIN, CONNECTIONS_MAX);
-    let (router, server_bytes) = (Arc::new(router), Arc::<AtomicUsize>::default());
+    let limit = spare_files().clamp(CONNECTIONS_MIN, budget.connections_max());
+    let router = Arc::new(router);
     let (mut served, mut rejected) = (JoinSet::new(), JoinSet::new());
     loop {
         let accepted = tokio::select! {
@@ -74,7 +74,7 @@ pub(super) async fn serve(
 
         let peer = Arc::new(Peer {
             address,
-            budget: Budget::new(Arc::clone(&server_bytes)),
+            budget: Budget::new(Arc::clone(&budget)),
             rejection: (served.len() >= limit).then(|| too_many_connections(limit)),
         });
         let connection = Connection { router: Arc::clone(&router), peer, stopped: stopped.clone() };
@@ -93,14 +93,16 @@ pub(super) async fn serve(
 /// Serves one store on one connection, without a socket or tokens. For the fuzz target `http`.
 pub async fn serve_stream(store: StoreHandle, stream: DuplexStream) -> Result<(), Error> {
     let (stores, (_running, stopped)) = (Stores::One(store), watch::channel(()));
-    let shared = Arc::new(Shared::new(None, Arc::default(), stopped.clone())?);
+    let budget = ServerBudget::for_memory(None);
+    let shared =
+        Arc::new(Shared::new(None, budget.watches_max(), Arc::default(), stopped.clone())?);
     let caller = Arc::new(Caller::new(&stores, Actor::anonymous(), shared));
     let (_, callers) = watch::channel(Callers::Anonymous(caller));
     let (services, _) = grpc::Services::new(stores).await;
     let reporter = Reporter::new(String::new(), Arc::default());
-    let router = Arc::new(Router::new(callers, Origins(Vec::new()), services, reporter));
+    let router = Arc::new(Router::new(callers, Origins(Vec::new()), services, reporter, None));
     let address = ([127, 0, 0, 1], 0).into();
-    let peer = Arc::new(Peer { address, budget: Budget::new(Arc::default()), rejection: None });
+    let peer = Arc::new(Peer { address, budget: Budget::new(budget), rejection: None });
     Connection { router, peer, stopped }.serve_requests(stream).await;
     Ok(())
 }

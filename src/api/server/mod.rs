@@ -68,11 +68,13 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::adapters::fork::Marked;
+use crate::adapters::system;
 use crate::core::types::error::{Error, Result};
 use crate::network::cluster::ClusterAccess;
 use crate::stores::config::GrpcOptions;
 use crate::stores::engine::Plimsoll;
 use crate::stores::store::StoreHandle;
+use budget::ServerBudget;
 use caller::Shared;
 #[doc(hidden)]
 pub use connections::serve_stream;
@@ -160,15 +162,22 @@ impl Server {
                 Some(ClusterAccess::Node(node)) => Arc::clone(&node.metrics().server),
                 _ => Arc::default(),
             };
-            let shared =
-                Shared::new(cluster_secret.as_ref(), Arc::clone(&metrics), stopped.clone())?;
+            let memory_bytes = system::memory_bytes();
+            let budget = ServerBudget::for_memory(memory_bytes);
+            let shared = Shared::new(
+                cluster_secret.as_ref(),
+                budget.watches_max(),
+                Arc::clone(&metrics),
+                stopped.clone(),
+            )?;
             let tls = credentials.tls.subscribe();
             let (callers, follow_files) = credentials.follow(stores.clone(), Arc::new(shared));
             let (services, report_health) = grpc::Services::new(stores).await;
-            let router = Router::new(callers, origins, services, Reporter::new(node, metrics));
+            let reporter = Reporter::new(node, metrics);
+            let router = Router::new(callers, origins, services, reporter, memory_bytes);
             let task = tokio::spawn(async move {
                 tokio::select! {
-                    () = connections::serve(listener, tls, router, stopped) => {}
+                    () = connections::serve(listener, tls, router, budget, stopped) => {}
                     () = report_health => {}
                     never = follow_files => match never {},
                 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
@@ -12,14 +12,17 @@ use hyper::{HeaderMap, Method, Request, Response};
 use tokio::sync::watch;
 use tonic::body::Body;
 
-use super::budget::{Budget, Reservation};
+use super::budget::{Budget, Reservation, ServerBudget};
 use super::caller::Caller;
 use super::cors::{self, Origins};
 use super::report::Reporter;
 use super::tokens::{Callers, bearer_token};
 use super::{grpc, json};
 use crate::core::types::error::{Error, Result};
-use crate::core::types::limits::{SERVER_REQUEST_BYTES_MAX, SERVER_REQUEST_MS_MAX};
+use crate::core::types::limits::{
+    SERVER_REQUEST_BYTES_MAX, SERVER_REQUEST_MS_MAX, VALUE_BYTES_MAX,
+};
+use crate::core::types::value::encoding;
 
 /// Memory that a call needs besides its request and its response.
 const CALL_BYTES: usize = 16 << 10;
@@ -49,8 +52,10 @@ impl Router {
         origins: Origins,
         grpc: grpc::Services,
         reporter: Arc<Reporter>,
+        memory_bytes: Option<u64>,
     ) -> Self {
-        Self { callers, origins, grpc, reporter, public_budget: Budget::new(Arc::default()) }
+        let public_budget = Budget::new(ServerBudget::for_memory(memory_bytes));
+        Self { callers, origins, grpc, reporter, public_budget }
     }
 
     pub async fn respond(&self, request: Request<Incoming>, peer: &Peer) -> Response<Body> {
@@ -86,10 +91,10 @@ impl Router {
         }
         let (caller, budget) = (self.find_caller(request.headers(), peer)?, &peer.budget);
         let call = budget.reserve(CALL_BYTES)?;
-        let (request, _body) = read_body(request, budget).await?;
+        let request = read_body(request, budget).await?;
         let _execution = budget.start_execution();
-        let response = self.grpc.respond(caller, request, budget).await?;
-        Ok(keep_until_sent(call, grpc::within_budget(response, Arc::clone(budget))))
+        let response = self.grpc.respond(&caller, request, budget).await?;
+        Ok(keep_until_sent(call, response))
     }
 
     async fn respond_to_json(
@@ -110,7 +115,7 @@ impl Router {
         }
         let (caller, budget) = (self.find_caller(request.headers(), peer)?, &peer.budget);
         let call = budget.reserve(CALL_BYTES)?;
-        let (request, _body) = read_body(request, budget).await?;
+        let request = read_body(request, budget).await?;
         let _execution = budget.start_execution();
         Ok(keep_until_sent(call, json::respond(&caller, &request, budget).await))
     }
@@ -133,31 +138,43 @@ fn keep_until_sent(call: Reservation, response: Response<Body>) -> Response<Body
 }
 
 /// Reads the whole body of a request, within the limits on its size and time.
-async fn read_body(
-    request: Request<Incoming>,
-    budget: &Arc<Budget>,
-) -> Result<(Request<Bytes>, Reservation)> {
+async fn read_body(request: Request<Incoming>, budget: &Arc<Budget>) -> Result<Request<Bytes>> {
+    let is_one_string = json::is_put_of_bytes(&request);
     let (head, mut body) = request.into_parts();
-    let mut reservation = budget.reserve(0)?;
     let reading = async {
-        let mut bytes = BytesMut::new();
+        let mut buffer = Ok(budget.buffer());
+        let mut received = 0;
         loop {
             // The hint is the rest of `Content-Length`, so a large upload fails before it starts.
-            let size = body.size_hint().lower().saturating_add(bytes.len() as u64);
+            let size = body.size_hint().lower().saturating_add(received as u64);
             if size > SERVER_REQUEST_BYTES_MAX as u64 {
                 return Err(too_large());
             }
-            let Some(frame) = body.frame().await else { return Ok(bytes.freeze()) };
+            // A string over the limit needs no memory, and its sender must not hear that a retry can help.
+            if is_one_string && size > VALUE_BYTES_MAX as u64 {
+                buffer = Err(encoding::too_large(size as usize));
+            }
+            // An upload takes all its memory at once. Otherwise many could each get a part, and all fail.
+            buffer = buffer.and_then(|mut buffer| {
+                buffer.make_room(size as usize - received)?;
+                Ok(buffer)
+            });
+
+            // A rejected body is read to its end too. Many clients see no answer before they have sent it.
+            let Some(frame) = body.frame().await else { return Ok(buffer?.finish()) };
             let frame = frame.map_err(|error| Error::invalid(format!("broken body: {error}")))?;
             if let Some(data) = frame.data_ref() {
-                reservation.grow(data.len())?;
-                bytes.extend_from_slice(data);
+                received += data.len();
+                buffer = buffer.and_then(|mut buffer| {
+                    buffer.append(data)?;
+                    Ok(buffer)
+                });
             }
         }
     };
     let time_limit = Duration::from_millis(SERVER_REQUEST_MS_MAX);
     let bytes = tokio::time::timeout(time_limit, reading).await.map_err(|_| too_slow())??;
-    Ok((Request::from_parts(head, bytes), reservation))
+    Ok(Request::from_parts(head, bytes))
 }
 
 fn too_large() -> Error {

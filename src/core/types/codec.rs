@@ -149,6 +149,12 @@ impl Writer {
         &mut self.0
     }
 
+    /// Removes all bytes, and keeps the memory.
+    #[cfg(feature = "store")]
+    pub(crate) fn clear(&mut self) {
+        self.0.clear();
+    }
+
     /// Consumes the writer and returns its bytes.
     #[must_use]
     pub fn finish(self) -> Bytes {

@@ -645,13 +645,18 @@ impl Read<Page> {
 }
 
 /// Shapes of the values of a read, a change or a transaction, by key.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct Shapes(BTreeMap<Key, Shape>);
 
 impl Shapes {
     /// Returns the shape of a key's value.
     #[must_use]
     pub fn get(&self, key: &Key) -> &Shape {
+        self.packed(key).unpacked()
+    }
+
+    /// Returns a shape that may be packed, for an encoder or for one of the engine's own stores.
+    pub(crate) fn packed(&self, key: &Key) -> &Shape {
         self.0.get(key).unwrap_or(&Shape::Implied)
     }
 
@@ -670,6 +675,14 @@ impl Shapes {
         self.0.is_empty()
     }
 }
+
+impl PartialEq for Shapes {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.keys().chain(other.0.keys()).all(|key| self.get(key) == other.get(key))
+    }
+}
+
+impl Eq for Shapes {}
 
 #[cfg(test)]
 mod tests {

@@ -41,7 +41,7 @@ pub(crate) fn of_value(value: &Value) -> usize {
 
 /// Returns the heap memory of a shape in bytes.
 pub(crate) fn of_shape(shape: &Shape) -> usize {
-    let (Shape::List(parts) | Shape::Map(parts)) = shape else { return 0 };
+    let (Shape::List(parts) | Shape::Map(parts)) = shape.unpacked() else { return 0 };
     of_map::<Shape>(parts.len())
         + parts.iter().map(|(key, it)| of_key(key) + of_shape(it)).sum::<usize>()
 }

@@ -254,6 +254,8 @@ pub const RAFT_MESSAGE_BYTES_MAX: u64 = 1 << 20;
 pub const RAFT_INFLIGHT_MESSAGES_MAX: usize = 64;
 
 /// Maximum size of a leader's uncommitted log entries, in bytes. Further commands wait.
+///
+/// A node with less than 4 GiB of memory has a lower limit.
 pub const RAFT_UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
 
 /// Size of the log, in memory or only on disk, at which a node takes a snapshot, in bytes.
@@ -446,7 +448,7 @@ pub const SERVER_REQUEST_MS_MAX: u64 = 20_000;
 pub const SERVER_IDLE_MS_MAX: u64 = 30_000;
 
 /// Maximum size of all requests and unsent responses of a server, in bytes. One connection may use
-/// a quarter of it.
+/// a quarter of it. A process with less than 2 GiB of memory has a lower limit.
 pub const SERVER_BUFFER_BYTES_MAX: usize = 256 << 20;
 
 /// Maximum time for which the server repeats the compare-and-set of a write with `If-Match: *` or a

@@ -141,7 +141,7 @@ impl Store for CrdtStore {
 /// Converts a value from a CRDT replica to an [`Entry`] and its shape.
 pub(super) fn replica_value_to_entry(key: Key, stored: &VisibleValue) -> (Entry, Shape) {
     let (value, version) = (stored.value.decode(), stored.stamp.into());
-    (Entry { key, value, version, expires_at: stored.deadline }, stored.value.shape())
+    (Entry { key, value, version, expires_at: stored.deadline }, stored.value.packed_shape())
 }
 
 pub(super) fn to_page(query: &ListQuery, page: KeyPage<VisibleValue>) -> Read<Page> {

@@ -647,7 +647,7 @@ fn validate_transaction(operations: &[Operation], shapes: &Shapes) -> Result<()>
 
         bytes += key.as_str().len();
         if let Operation::Put { value, .. } = operation {
-            let encoded = Encoded::with_shape(value, shapes.get(key))
+            let encoded = Encoded::with_shape(value, shapes.packed(key))
                 .map_err(|error| error.with_detail("index", index))?;
             bytes += encoded.len();
         }

@@ -55,7 +55,7 @@ pub(super) async fn list_remotely<P: Future<Output = Result<Read<Page>>>>(
         first_position.get_or_insert(position);
         let is_last_page = !page.has_more || page.items.is_empty();
         for entry in page.items.into_iter().filter(|entry| rights.may_read(entry.key.as_str())) {
-            let shape = shapes.get(&entry.key).clone();
+            let shape = shapes.packed(&entry.key).clone();
             let item = (entry, shape);
             room.take(&item);
             readable.push(item);

@@ -495,7 +495,7 @@ impl ChangeSource for RemoteChangeSource {
 
 fn record_to_entry(key: Key, record: &Record) -> (Entry, Shape) {
     let (value, version) = (record.value.decode(), record.version);
-    (Entry { key, value, version, expires_at: record.deadline }, record.value.shape())
+    (Entry { key, value, version, expires_at: record.deadline }, record.value.packed_shape())
 }
 
 fn to_read(key: &Key, record: Option<&Record>, position: Option<Version>) -> Read<Option<Entry>> {

@@ -25,7 +25,7 @@ fn to_write(keyspace: &Keyspace, operation: &Operation, shapes: &Shapes) -> Resu
     let key = QualifiedKey::new(keyspace, operation.key());
     Ok(match operation {
         Operation::Put { key, value, options } => {
-            to_put_write(keyspace, key, value, shapes.get(key), *options)?
+            to_put_write(keyspace, key, value, shapes.packed(key), *options)?
         }
         Operation::Delete { if_version, .. } => Write::Delete { key, if_version: *if_version },
         Operation::Check { condition, .. } => Write::Check { key, condition: *condition },
@@ -158,7 +158,7 @@ pub(super) fn to_entry(
     key: Key,
     Unpacked { value, version, deadline }: Unpacked,
 ) -> (Entry, Shape) {
-    (Entry { key, value: value.decode(), version, expires_at: deadline }, value.shape())
+    (Entry { key, value: value.decode(), version, expires_at: deadline }, value.packed_shape())
 }
 
 /// Returns one page of the entries that the caller may read.

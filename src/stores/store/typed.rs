@@ -9,7 +9,7 @@ use super::{StoreHandle, UpdateOptions};
 use crate::core::types::entry::{Entry, PutOptions, Ttl};
 use crate::core::types::error::{Error, Outcome, Result};
 use crate::core::types::value::merge::{Document, Part, merge_typed};
-use crate::core::types::value::{Shape, Value, from_value, to_value};
+use crate::core::types::value::{Shape, Value, from_value, to_storable_value, to_value};
 
 impl StoreHandle {
     /// Returns the value of a key as the type `T`, or None if the key is absent or expired.
@@ -110,7 +110,7 @@ impl StoreHandle {
     /// Serializes a value for a write. Fails if this handle was released, or if serialization
     /// fails.
     fn serialize_for_write<T: Serialize + ?Sized>(&self, value: &T) -> Result<Value> {
-        let serialized = self.check_released().and_then(|()| to_value(value));
+        let serialized = self.check_released().and_then(|()| to_storable_value(value));
         // After an error, nothing was written.
         serialized.map_err(|error: Error| error.or_outcome(Outcome::None))
     }

@@ -162,7 +162,7 @@ impl WatchFilter {
     /// Returns the shapes of the values in the last change that has passed the filter.
     pub fn shapes(&self) -> Shapes {
         let mut shapes = Shapes::default();
-        self.shaped_values.iter().for_each(|(key, value)| shapes.insert(key, value.shape()));
+        self.shaped_values.iter().for_each(|(key, value)| shapes.insert(key, value.packed_shape()));
         shapes
     }
 

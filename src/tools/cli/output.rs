@@ -107,11 +107,11 @@ impl Listing {
         let line = |entry: &Entry| {
             let mut line = quote_key_on_terminal(entry.key.as_str().as_bytes());
             line.push(b'\t');
-            let value = shaped_json(&entry.value, shapes.get(&entry.key));
+            let value = shaped_json(&entry.value, shapes.packed(&entry.key));
             line.extend_from_slice(escape_text_on_terminal(&value).as_bytes());
             line
         };
-        self.print(entries, |entry| entry_json(entry, shapes.get(&entry.key), None), line);
+        self.print(entries, |entry| entry_json(entry, shapes.packed(&entry.key), None), line);
     }
 
     /// Prints one line per row: the key's name, expiration and metadata, separated by tabs. A
@@ -189,7 +189,7 @@ pub fn print_change(change: &Change, shapes: &Shapes, format: &FormatArgs) {
         lines.extend(quote_key_on_terminal(event.key.as_str().as_bytes()));
         if let Some(entry) = &event.entry {
             lines.push(b'\t');
-            let value = shaped_json(&entry.value, shapes.get(&entry.key));
+            let value = shaped_json(&entry.value, shapes.packed(&entry.key));
             lines.extend_from_slice(escape_text_on_terminal(&value).as_bytes());
         }
         lines.push(b'\n');
@@ -202,7 +202,7 @@ fn event_json(event: &Event, shapes: &Shapes) -> String {
     let key = json(&event.key.as_str().into());
     match &event.entry {
         Some(entry) => {
-            let entry = entry_json(entry, shapes.get(&entry.key), None);
+            let entry = entry_json(entry, shapes.packed(&entry.key), None);
             format!(r#"{{"type":"{kind}","key":{key},"entry":{entry}}}"#)
         }
         None => format!(r#"{{"type":"{kind}","key":{key}}}"#),

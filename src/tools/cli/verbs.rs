@@ -31,7 +31,7 @@ pub async fn get(args: GetArgs) -> Result<Exit, Error> {
         Target::Store(id) => id,
     };
     let read = read_entry(id, &key, &args.common, &args.position).await?;
-    let (value, shape) = (&read.found.value, read.shapes.get(&read.found.key));
+    let (value, shape) = (&read.found.value, read.shapes.packed(&read.found.key));
     if args.raw {
         output::raw_value(value, shape);
     } else {
@@ -49,7 +49,7 @@ pub async fn entry(EntryArgs { common: args, position }: EntryArgs) -> Result<Ex
         Target::Store(id) => id,
     };
     let read = read_entry(id, &key, &args, &position).await?;
-    output::entry(&read.found, read.shapes.get(&read.found.key), read.position, &args.format);
+    output::entry(&read.found, read.shapes.packed(&read.found.key), read.position, &args.format);
     Ok(Exit::Done)
 }
 
@@ -273,7 +273,7 @@ fn parse_value(
 fn value_of_json(text: &[u8]) -> Result<(Value, Shape), Error> {
     let in_value =
         |error: Error| Error::invalid(error.message().to_owned()).context("the value of --json");
-    let value = payload::decode_shaped(text).map_err(in_value).map_err(|error| {
+    let value = payload::decode_input(text).map_err(in_value).map_err(|error| {
         let is_word = text.first().is_some_and(u8::is_ascii_alphabetic) && text != b"null";
         let advice = "; to store a string, leave out --json, or quote it: '\"hello\"'";
         if is_word { Error::invalid(format!("{}{advice}", error.message())) } else { error }

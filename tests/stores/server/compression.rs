@@ -116,7 +116,8 @@ async fn decompressed_bytes_count_against_the_limit_of_the_connection() {
     let (_store, server) = Failing::serve().await;
     let channel = Channel::open(server.address()).await.unwrap();
     // The last copy of a field counts, so this is a small write in a message of 7 MiB.
-    let message = [put(&"x".repeat(7 << 20), ""), put("app:deployments", "slow")].concat();
+    let message =
+        [put(&"x".repeat(1 << 16), "").repeat(7 << 4), put("app:deployments", "slow")].concat();
     let body = marked_as_compressed(&compress("gzip", &message));
     let calls = (0..10).map(|_| Box::pin(send(&channel, PUT, "gzip", body.clone())));
     let ((status, _), _, waiting) = futures_util::future::select_all(calls).await;

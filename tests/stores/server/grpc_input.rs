@@ -1,5 +1,7 @@
 //! Tests invalid gRPC requests, the codes of errors, and the size of responses.
 
+use std::net::SocketAddr;
+
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::Request;
@@ -31,11 +33,11 @@ pub(super) fn framed(message: &[u8]) -> Vec<u8> {
 }
 
 /// Sends any bytes as the body of a call, and returns its status.
-async fn send_raw(served: &Served, method: &str, body: Vec<u8>) -> Status {
+pub(super) async fn send_raw(address: SocketAddr, method: &str, body: Vec<u8>) -> Status {
     let request = Request::post(format!("http://localhost/{method}"));
     let request = request.header("content-type", "application/grpc");
     let request = request.body(Body::new(Full::new(Bytes::from(body)))).unwrap();
-    let mut channel = Channel::open(served.address()).await.unwrap();
+    let mut channel = Channel::open(address).await.unwrap();
     // A failed call has its status in the headers.
     let response = channel.0.send_request(request).await.unwrap();
     Status::from_header_map(response.headers()).unwrap_or_else(|| Status::ok(""))
@@ -56,7 +58,8 @@ async fn malformed_message_names_its_problem_and_writes_nothing() {
         (with(&[0x10, 1]), "the field key has a wrong type"),
         (with(&[0x12, 1, 0xff]), "the field key is not UTF-8"),
         (with(&[0x12, 9, b'k']), "invalid protobuf encoding"),
-        (with(&many), "the limit is 1048576 bytes"),
+        (framed(&many), "the limit is 1048576"),
+        (framed(&put(nested(VALUE_DEPTH_MAX + 1)).encode_to_vec()), "the limit is 64 levels"),
         (framed(&put(nested(500)).encode_to_vec()), "the limit is 64 levels"),
         (framed(&vec![0; SERVER_REQUEST_BYTES_MAX]), "more than 8388608 bytes"),
         ([&[1], &framed(&valid)[1..]].concat(), "compressed"),
@@ -64,12 +67,15 @@ async fn malformed_message_names_its_problem_and_writes_nothing() {
         (br#"{"key": "k"}"#.to_vec(), "not exactly one gRPC message"),
         (Vec::new(), "not exactly one gRPC message"),
     ] {
-        let status = send_raw(&served, "plimsoll.v1.Store/Put", body).await;
+        let status = send_raw(served.address(), "plimsoll.v1.Store/Put", body).await;
         assert_eq!(status.code(), Code::InvalidArgument, "{status:?}");
         assert!(details(&status).unwrap().message.contains(problem), "{problem}: {status:?}");
     }
     for method in ["plimsoll.v1.Store/Swap", "plimsoll.v2.Store/Put"] {
-        assert_eq!(send_raw(&served, method, framed(&valid)).await.code(), Code::Unimplemented);
+        assert_eq!(
+            send_raw(served.address(), method, framed(&valid)).await.code(),
+            Code::Unimplemented
+        );
     }
     assert!(!served.cache().await.has("k").await.unwrap());
 }
@@ -86,7 +92,7 @@ async fn damaged_message_succeeds_or_gets_an_error_with_a_kind() {
             bytes[draw.below(valid.len() as u64) as usize] ^= 1 << draw.below(8);
         }
         // A status without details comes from the decoder of tonic, which should see no such input.
-        let status = send_raw(&served, "plimsoll.v1.Store/Put", framed(&bytes)).await;
+        let status = send_raw(served.address(), "plimsoll.v1.Store/Put", framed(&bytes)).await;
         assert!(status.code() == Code::Ok || details(&status).is_some(), "{bytes:?}: {status:?}");
     }
 }

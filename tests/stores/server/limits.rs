@@ -108,28 +108,32 @@ async fn unread_responses_of_one_connection_are_limited() {
 }
 
 #[tokio::test]
-async fn values_that_decode_to_much_memory_count_against_the_limit() {
-    let served = Served::builtin().await;
-    let items = vec![proto::Value::default(); 100_000];
-    let (store, value) =
-        ("app:deployments".into(), Some(proto::Value { items, ..Default::default() }));
-    let put = proto::PutRequest { store, key: "k".into(), value, ..Default::default() };
+async fn uploads_beyond_the_budget_are_refused_while_small_calls_go_on() {
+    let served = Served::memory().await;
+    let mut uploads = Vec::new();
+    for _ in 0..SERVER_BUFFER_BYTES_MAX / SERVER_REQUEST_BYTES_MAX {
+        // The server asks for the body once it has tried to reserve the memory.
+        let head = put_head(SERVER_REQUEST_BYTES_MAX)
+            .replace("\r\n\r\n", "\r\nexpect: 100-continue\r\n\r\n");
+        let mut upload = send_text(&served, &head).await;
+        upload.read_exact(&mut [0; 12]).await.unwrap();
+        uploads.push(upload);
+    }
+    let path = format!("{CACHE}/entries/k");
+    let padded = format!("1{}", " ".repeat(SERVER_REQUEST_BYTES_MAX - 1));
+    let reply = served.http().send("PUT", &path, padded.clone()).await;
+    assert_eq!((reply.status, reply.error().retryable()), (429, true));
+    assert_eq!(served.http().send("PUT", &path, "1").await.status, 200);
 
-    // The requests have 200 kB each. All of them arrive while the first ones wait for the disk.
-    let client = served.grpc().await;
-    let replies =
-        join_all((0..8).map(async |_| message(client.clone().put(put.clone()).await))).await;
-    let errors = Vec::from_iter(replies.into_iter().filter_map(|it| Some(it.err()?.kind())));
-    // On a busy machine, the accepted ones time out while this thread decodes the others.
-    let refused = errors.iter().filter(|it| **it == ErrorKind::RateLimited).count();
-    assert!((1..8).contains(&refused), "{errors:?}");
-    let expected = [ErrorKind::RateLimited, ErrorKind::Timeout];
-    assert!(errors.iter().all(|it| expected.contains(it)), "{errors:?}");
-    message(client.clone().put(put).await).expect("the memory is free again");
+    // A retry can't help a string over the limit, so it gets its own error.
+    let raw = served.http().with("content-type", "application/octet-stream");
+    let error = raw.send("PUT", &path, padded.clone()).await.error();
+    assert_eq!(error.detail("limit"), Some(&VALUE_BYTES_MAX.into()));
 
-    let too_many = format!("[{}1]", "1,".repeat(2 * VALUE_BYTES_MAX));
-    let reply = served.http().send("PUT", &format!("{CACHE}/entries/k"), too_many).await;
-    assert_eq!(reply.error().message(), "the value is too large, the limit is 1048576 bytes");
+    drop(uploads);
+    let is_accepted =
+        async { while served.http().send("PUT", &path, padded.clone()).await.status != 200 {} };
+    timeout(PATIENCE, is_accepted).await.unwrap();
 }
 
 #[tokio::test]

@@ -4,6 +4,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
+use crate::core::types::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
+use crate::core::types::value::{Encoded, Table, TableKey};
 
 fn json(value: &Value) -> String {
     String::from_utf8(encode(value).expect("within the limits")).expect("JSON is UTF-8")
@@ -163,6 +165,54 @@ fn the_longest_payload_is_within_its_limit() {
 }
 
 #[test]
+fn parser_stops_soon_after_the_limit() {
+    let names: String = (0..400_000).map(|number| format!(r#""{number}":1,"#)).collect();
+    let nested = format!(r#"[{}{{"a":"#, "1,".repeat(20_000)).repeat(30);
+    // Each text breaks off after the limit, so a parser that went on would report the syntax.
+    for (kind, unfinished) in [
+        ("records", format!("[{}", r#"{"id":1},"#.repeat(130_000))),
+        ("names", format!("{{{names}")),
+        ("nested", nested),
+        ("nulls", format!("[{}", "null,".repeat(300_000))),
+        ("null members", format!("{{{}", r#""a":null,"#.repeat(600_000))),
+        ("string", format!(r#"["{}","#, "x".repeat(2 * VALUE_BYTES_MAX))),
+        ("name", format!(r#"{{"{}":"#, "x".repeat(3 * VALUE_BYTES_MAX))),
+    ] {
+        let error = decode_attached(&unfinished, &[]).expect_err(kind);
+        assert!(error.message().starts_with("the value is too large"), "{kind}: {error}");
+        assert_eq!(error.detail("limit"), Some(&VALUE_BYTES_MAX.into()), "{kind}");
+    }
+}
+
+#[test]
+fn row_may_have_a_shape_beyond_the_limit() {
+    let row = format!("[{}1]", "null,".repeat(300_000));
+    let (value, shape) = decode_column(row.as_bytes(), JsonColumn::Text).unwrap();
+    assert_eq!(encode_shaped(&value, &shape).unwrap(), row.as_bytes());
+}
+
+#[test]
+fn count_admits_every_tagged_form_up_to_the_last_byte() {
+    let bytes = |length| Value::from(vec![0xff; length]);
+    let floats = (1..50_000).map(|n| (TableKey::Float(-f64::from(n) / 3e300), true.into()));
+    let long_key = TableKey::String(vec![0xff; VALUE_BYTES_MAX - 20_000].into());
+    let nan = Value::from(f64::NAN);
+    let deep = (1..VALUE_DEPTH_MAX).fold(nan, |inner, _| table([(false.into(), inner)]));
+    for rest in [bytes(0), table(floats), table([(long_key, true.into())]), deep] {
+        // The filler comes first, so that `rest` is parsed at the limit.
+        let with_filler = |length| table([(1.into(), bytes(length)), (2.into(), rest.clone())]);
+        let room = VALUE_BYTES_MAX - Encoded::new(&with_filler(16_384)).unwrap().len();
+        let largest = with_filler(16_384 + room);
+        assert_eq!(Encoded::new(&largest).unwrap().len(), VALUE_BYTES_MAX);
+
+        let payload = json(&largest);
+        assert_eq!(decode_attached(&payload, &[]).unwrap().0, largest);
+        let one_byte_more = payload.replacen(r#""hex":""#, r#""hex":"ff"#, 1);
+        assert!(decode(one_byte_more.as_bytes()).unwrap_err().message().contains("too large"));
+    }
+}
+
+#[test]
 fn the_deepest_value_round_trips_in_every_form() {
     for key in [TableKey::from("a"), 1.into(), 7.into()] {
         let leaf = table([(key.clone(), vec![0xff].into())]);
@@ -237,7 +287,10 @@ proptest! {
     #[test]
     fn every_value_round_trips(value in any_value()) {
         for payload in [encode(&value), encode_jsonb(&value)] {
-            prop_assert_eq!(decode(&payload.expect("small")), Ok(value.clone()));
+            let parsed = decode(&payload.expect("small")).unwrap();
+            // The parser writes the same bytes as the encoder of trees.
+            prop_assert_eq!(Encoded::new(&parsed), Encoded::new(&value));
+            prop_assert_eq!(&parsed, &value);
         }
     }
 
@@ -251,7 +304,9 @@ proptest! {
         prop_assert_eq!(serde_json::from_slice::<serde_json::Value>(&text).unwrap(), document);
 
         let jsonb = encode_shaped_jsonb(&value, &shape).unwrap();
-        prop_assert_eq!(decode_column(&jsonb, JsonColumn::Jsonb), Ok((value, shape)));
+        let (from_jsonb, packed_shape) = decode_column(&jsonb, JsonColumn::Jsonb).unwrap();
+        prop_assert_eq!(Encoded::with_shape(&from_jsonb, &packed_shape), Ok(stored));
+        prop_assert_eq!((from_jsonb, packed_shape.into_unpacked()), (value, shape));
     }
 
     #[test]

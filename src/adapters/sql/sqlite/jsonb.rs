@@ -11,7 +11,7 @@
 
 use rusqlite::Connection;
 
-use crate::adapters::sql::payload;
+use crate::adapters::json::payload::{self, JsonColumn};
 use crate::core::types::error::Result;
 use crate::core::types::limits::PAYLOAD_BYTES_MAX;
 use crate::core::types::value::{Shape, Value};
@@ -33,9 +33,11 @@ pub(super) fn pad_if_ambiguous(mut text: Vec<u8>) -> Vec<u8> {
 /// # Errors
 /// `INTERNAL` if the payload is neither JSON text nor JSONB, or is not a valid value.
 pub(super) fn decode(connection: &Connection, payload: &[u8]) -> Result<(Value, Shape)> {
-    payload::decode_shaped(payload).or_else(|error| match jsonb_to_text(connection, payload) {
-        Some(text) => payload::decode_shaped(text.as_bytes()),
-        None => Err(error),
+    payload::decode_column(payload, JsonColumn::Text).or_else(|error| {
+        match jsonb_to_text(connection, payload) {
+            Some(text) => payload::decode_column(text.as_bytes(), JsonColumn::Text),
+            None => Err(error),
+        }
     })
 }
 

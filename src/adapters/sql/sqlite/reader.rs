@@ -9,9 +9,10 @@ use rusqlite::{Connection, Row};
 use super::failure::Failure;
 use super::jsonb;
 use super::statements::TableInfo;
+use crate::adapters::json::payload::{self, JsonColumn};
 use crate::adapters::sql::range::KeyRange;
 use crate::adapters::sql::versions::to_version;
-use crate::adapters::sql::{from_bigint, payload, row};
+use crate::adapters::sql::{from_bigint, row};
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read};
@@ -109,7 +110,7 @@ fn to_key(table: &TableInfo, key: ValueRef<'_>) -> Option<Key> {
 fn to_value(connection: &Connection, payload: ValueRef<'_>) -> Result<(Value, Shape)> {
     match payload {
         ValueRef::Blob(bytes) => jsonb::decode(connection, bytes),
-        ValueRef::Text(bytes) => payload::decode_shaped(bytes),
+        ValueRef::Text(bytes) => payload::decode_column(bytes, JsonColumn::Text),
         ValueRef::Integer(integer) => Ok((Value::Integer(integer), Shape::Implied)),
         ValueRef::Real(float) => Ok((Value::Float(float), Shape::Implied)),
         ValueRef::Null => Err(Error::internal("the payload is NULL, which is not a value")),

@@ -14,15 +14,15 @@ use hyper::HeaderMap;
 use hyper::body::{Frame, Incoming};
 use tonic::{Status, body::Body};
 
-use super::{PREFIX_BYTES, status};
-use crate::api::server::budget::{Budget, Reservation};
+use super::{PREFIX_BYTES, status, wire};
+use crate::api::server::budget::Budget;
 use crate::core::types::error::{Error, Result};
 
 /// Value of the header `grpc-accept-encoding`.
 pub(super) const ACCEPTED: &str = "identity,deflate,gzip";
 
 /// Size of the pieces in which a message is decompressed.
-const PIECE_BYTES: u64 = 64 << 10;
+const PIECE_BYTES: usize = 8 << 10;
 
 /// Algorithm for those messages of a call that are marked as compressed.
 #[derive(Clone, Copy)]
@@ -46,12 +46,7 @@ impl Encoding {
     }
 
     /// Returns a message with its prefix, uncompressed and no larger than `limit`.
-    pub fn decompress(
-        self,
-        framed: Bytes,
-        limit: usize,
-        memory: &mut Reservation,
-    ) -> Result<Bytes> {
+    pub fn decompress(self, framed: Bytes, limit: usize, budget: &Arc<Budget>) -> Result<Bytes> {
         let (is_compressed, mut input) = match framed.split_first_chunk() {
             Some((&[flag @ (0 | 1), a, b, c, d], message))
                 if u32::from_be_bytes([a, b, c, d]) as usize == message.len() =>
@@ -70,22 +65,24 @@ impl Encoding {
             Self::Deflate => Box::new(ZlibDecoder::new(&mut input)),
             Self::Gzip => Box::new(MultiGzDecoder::new(&mut input)),
         };
-        let mut output = vec![0; PREFIX_BYTES];
-        loop {
-            let piece = decoder.by_ref().take(PIECE_BYTES).read_to_end(&mut output);
-            match piece.map_err(|error| Error::invalid(format!("broken compression: {error}")))? {
-                0 => break,
-                _ if output.len() > limit => return Err(too_large(limit)),
-                bytes => memory.grow(bytes)?,
+        let output = wire::frame(budget.buffer(), |output| {
+            let mut piece = [0; PIECE_BYTES];
+            loop {
+                let read = decoder.read(&mut piece);
+                match read
+                    .map_err(|error| Error::invalid(format!("broken compression: {error}")))?
+                {
+                    0 => return Ok(()),
+                    bytes if output.len() + bytes > limit => return Err(too_large(limit)),
+                    bytes => output.append(&piece[..bytes])?,
+                }
             }
-        }
+        })?;
         drop(decoder);
         if !input.is_empty() {
             return Err(Error::invalid("broken compression: bytes follow the end of the data"));
         }
-        let length = (output.len() - PREFIX_BYTES) as u32;
-        output[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
-        Ok(output.into())
+        Ok(output)
     }
 
     /// Decompresses a stream of small messages, each as soon as it has arrived.
@@ -96,7 +93,7 @@ impl Encoding {
             let Some(framed) = next_message(&mut body, &mut unread, limit).await? else {
                 return Ok(None);
             };
-            let message = self.decompress(framed, limit, &mut budget.reserve(0)?)?;
+            let message = self.decompress(framed, limit, &budget)?;
             Ok::<_, Error>(Some((Frame::data(message), (body, unread, budget))))
         };
         let messages = StreamBody::new(stream::try_unfold((body, BytesMut::new(), budget), next));

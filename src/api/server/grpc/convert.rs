@@ -1,4 +1,6 @@
 //! Conversions between the types of the engine and the messages of the service.
+//!
+//! The conversions of values are for clients in Rust. The server itself uses [`wire`](super::wire).
 
 use crate::api::server::caller::{WriteFields, revision_of};
 use crate::api::server::proto::{self, operation, operation_result, value::Scalar};
@@ -86,22 +88,30 @@ fn decode_table(
 impl TryFrom<proto::Operation> for Operation {
     type Error = Error;
 
-    fn try_from(operation: proto::Operation) -> Result<Self> {
-        let kind = operation.kind();
-        let fields = WriteFields {
-            key: &operation.key,
-            value: operation.value.map(Value::try_from).transpose()?,
-            ttl_seconds: operation.ttl_seconds,
-            only_if_absent: operation.only_if_absent,
-            if_version: operation.if_version.as_deref(),
-        };
-        match kind {
-            operation::Kind::Put => fields.into_put(),
-            operation::Kind::Delete => fields.into_delete(),
-            operation::Kind::Check => fields.into_check(),
-            operation::Kind::Unspecified => {
-                Err(Error::invalid("an operation needs the kind PUT, DELETE or CHECK"))
-            }
+    fn try_from(mut operation: proto::Operation) -> Result<Self> {
+        let value = operation.value.take().map(Value::try_from).transpose()?;
+        to_operation(&operation, value)
+    }
+}
+
+/// Converts an operation whose value was decoded separately.
+pub(super) fn to_operation(
+    operation: &proto::Operation,
+    value: Option<Value>,
+) -> Result<Operation> {
+    let fields = WriteFields {
+        key: &operation.key,
+        value,
+        ttl_seconds: operation.ttl_seconds,
+        only_if_absent: operation.only_if_absent,
+        if_version: operation.if_version.as_deref(),
+    };
+    match operation.kind() {
+        operation::Kind::Put => fields.into_put(),
+        operation::Kind::Delete => fields.into_delete(),
+        operation::Kind::Check => fields.into_check(),
+        operation::Kind::Unspecified => {
+            Err(Error::invalid("an operation needs the kind PUT, DELETE or CHECK"))
         }
     }
 }
@@ -146,14 +156,17 @@ impl From<&Change> for proto::Change {
 
 impl From<&Event> for proto::Event {
     fn from(event: &Event) -> Self {
-        let kind = match event.kind {
-            EventKind::Put => proto::event::Kind::Put,
-            EventKind::Delete => proto::event::Kind::Delete,
-            EventKind::Expire => proto::event::Kind::Expire,
-        };
-        let entry = event.entry.as_ref().map(Into::into);
-        Self { kind: kind.into(), key: event.key.to_string(), entry }
+        Self { entry: event.entry.as_ref().map(Into::into), ..event_without_entry(event) }
     }
+}
+
+pub(super) fn event_without_entry(event: &Event) -> proto::Event {
+    let kind = match event.kind {
+        EventKind::Put => proto::event::Kind::Put,
+        EventKind::Delete => proto::event::Kind::Delete,
+        EventKind::Expire => proto::event::Kind::Expire,
+    };
+    proto::Event { kind: kind.into(), key: event.key.to_string(), entry: None }
 }
 
 impl From<Info> for proto::InfoResponse {

@@ -5,7 +5,7 @@ mod convert;
 mod schema;
 mod service;
 mod status;
-mod watch;
+mod wire;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
-use http_body_util::{BodyExt as _, Full};
+use http_body_util::BodyExt as _;
 use hyper::body::{Frame, Incoming};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Request, Response, Version};
@@ -27,12 +27,13 @@ use tonic_health::server::{HealthReporter, HealthService};
 use super::budget::Budget;
 use super::caller::Caller;
 use super::proto::DESCRIPTORS;
-use super::proto::store_server::{SERVICE_NAME, StoreServer};
+use super::proto::store_server::SERVICE_NAME;
 use super::stores::Stores;
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::{HTTP_HEAD_BYTES_MAX, SERVER_REQUEST_BYTES_MAX};
 use compression::Encoding;
 use schema::Schema;
+use service::Call;
 
 /// Size of the flag for compression and the length, which precede each message.
 const PREFIX_BYTES: usize = 5;
@@ -88,24 +89,21 @@ impl Services {
     /// Responds to a call of the service `Store`.
     pub async fn respond(
         &self,
-        caller: Arc<Caller>,
+        caller: &Caller,
         request: Request<Bytes>,
         budget: &Arc<Budget>,
     ) -> Result<Response<Body>> {
         let (mut head, body) = request.into_parts();
         let encoding = Encoding::take_from(&mut head.headers)?;
-        let mut decompressed = budget.reserve(0)?;
-        let body = encoding.decompress(body, SERVER_REQUEST_BYTES_MAX, &mut decompressed)?;
-        let messages = self.schema.check_request(head.uri.path(), &body[PREFIX_BYTES..])?;
-        let request = Request::from_parts(head, body);
-        let _decoded = budget.reserve_for_decoding(messages)?;
-        if request.uri().path() == watch::PATH {
-            return Ok(watch::respond(&caller, request.into_body()).await);
-        }
-        let mut service =
-            StoreServer::from_arc(caller).max_decoding_message_size(SERVER_REQUEST_BYTES_MAX);
-        let Ok(response) = service.call(request.map(Full::new)).await;
-        Ok(response)
+        let body = encoding.decompress(body, SERVER_REQUEST_BYTES_MAX, budget)?;
+        let message = &body[PREFIX_BYTES..];
+        let path = head.uri.path();
+        self.schema.check_request(path, message)?;
+        // The path is `/SERVICE/METHOD`. Only a method that the schema knows has a checked message.
+        let method = path.splitn(3, '/').nth(2).unwrap_or_default();
+        let call = Call { caller, budget, headers: &head.headers, message };
+        let reply = call.start(method).await;
+        Ok(reply.unwrap_or_else(|failure| status::encode(&failure).into_http()))
     }
 
     pub async fn respond_to_standard_service(

@@ -1,7 +1,6 @@
-//! Checks an encoded request against `store.proto` before `prost` decodes it.
+//! Checks an encoded request against `store.proto` before it is decoded.
 //!
-//! `prost` skips unknown fields, so a condition of a newer client would be ignored. It also
-//! allocates over 100 bytes for a message of two bytes, so the check counts the messages.
+//! `prost` skips unknown fields, so a condition of a newer client would be ignored.
 
 use std::collections::HashMap;
 
@@ -10,6 +9,7 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_types::field_descriptor_proto::Type;
 use prost_types::{DescriptorProto, FileDescriptorSet};
 
+use crate::api::server::caller::check_field_size;
 use crate::api::server::proto::DESCRIPTORS;
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::VALUE_DEPTH_MAX;
@@ -39,28 +39,26 @@ impl Schema {
         Self { requests: requests.collect(), messages: file.message_type, positions }
     }
 
-    /// Checks the request of a call, and returns its number of protobuf messages, including nested
-    /// ones. An unknown method passes, so that tonic rejects it.
-    pub fn check_request(&self, path: &str, message: &[u8]) -> Result<usize> {
-        let Some(&request) = self.requests.get(path) else { return Ok(0) };
+    /// Checks the request of a call. An unknown method passes, so that the service rejects it.
+    pub fn check_request(&self, path: &str, message: &[u8]) -> Result<()> {
+        let Some(&request) = self.requests.get(path) else { return Ok(()) };
         self.check_message(&self.messages[request], message, 1)
     }
 
-    /// Checks a message at nesting level `depth`. Returns the number of messages, including itself.
+    /// Checks a message at nesting level `depth`.
     fn check_message(
         &self,
         message: &DescriptorProto,
         mut bytes: &[u8],
         depth: usize,
-    ) -> Result<usize> {
+    ) -> Result<()> {
         if depth > DEPTH_MAX {
             let message = format!("the value is too deep, the limit is {VALUE_DEPTH_MAX} levels");
             return Err(Error::invalid(message).with_detail("limit", VALUE_DEPTH_MAX));
         }
-        let mut count = 1;
         let invalid = |problem: String| Error::invalid(format!("{}: {problem}", message.name()));
         while !bytes.is_empty() {
-            let (number, wire_type, content) = split_field(&mut bytes)
+            let Field { number, wire_type, content, .. } = split_field(&mut bytes)
                 .ok_or_else(|| invalid("invalid protobuf encoding".into()))?;
             let Some(field) = message.field.iter().find(|it| it.number() as u32 == number) else {
                 return Err(invalid(format!("unknown field {number}; the node may be too old")));
@@ -71,26 +69,49 @@ impl Schema {
             if field.r#type() == Type::String && str::from_utf8(content).is_err() {
                 return Err(invalid(format!("the field {} is not UTF-8", field.name())));
             }
+            if field.r#type() == Type::String {
+                check_field_size(field.name(), content.len())?;
+            }
             if field.r#type() == Type::Message {
                 let nested = &self.messages[self.positions[field.type_name()]];
-                count += self.check_message(nested, content, depth + 1)?;
+                self.check_message(nested, content, depth + 1)?;
             }
         }
-        Ok(count)
+        Ok(())
     }
 }
 
-/// Removes the first field from `bytes`. Returns its number, its wire type and its content.
-fn split_field<'a>(bytes: &mut &'a [u8]) -> Option<(u32, WireType, &'a [u8])> {
+/// One occurrence of a field in an encoded message.
+pub(super) struct Field<'a> {
+    pub number: u32,
+    wire_type: WireType,
+    /// The bytes after the number, and after the length if the field has one.
+    pub content: &'a [u8],
+    /// All bytes of the field.
+    pub whole: &'a [u8],
+}
+
+/// Removes the first field from `bytes`. Returns None at their end, or if they are invalid.
+pub(super) fn split_field<'a>(bytes: &mut &'a [u8]) -> Option<Field<'a>> {
+    // The error of `decode_key` would be allocated for nothing.
+    if bytes.is_empty() {
+        return None;
+    }
+    let start = *bytes;
     let (number, wire_type) = decode_key(bytes).ok()?;
     let length = match wire_type {
-        WireType::Varint => decode_varint(bytes).map(|_| 0).ok()?,
+        WireType::Varint => {
+            let mut after_varint = *bytes;
+            decode_varint(&mut after_varint).ok()?;
+            bytes.len() - after_varint.len()
+        }
         WireType::LengthDelimited => decode_varint(bytes).ok()?.try_into().ok()?,
         WireType::SixtyFourBit => 8,
         WireType::ThirtyTwoBit => 4,
         WireType::StartGroup | WireType::EndGroup => return None,
     };
-    Some((number, wire_type, bytes.split_off(..length)?))
+    let content = bytes.split_off(..length)?;
+    Some(Field { number, wire_type, content, whole: &start[..start.len() - bytes.len()] })
 }
 
 /// Returns the wire type for one of the field types in `store.proto`.

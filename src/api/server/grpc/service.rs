@@ -1,166 +1,214 @@
 //! The methods of the service `plimsoll.v1.Store`.
+//!
+//! The generated server of tonic would decode and encode each value as a tree, outside the budget. So this
+//! file dispatches the methods itself, and [`wire`] converts their messages.
 
-use futures_util::stream::{BoxStream, StreamExt as _};
-use prost::Message as _;
-use tonic::{Request, Response, Status};
+use std::convert::Infallible;
+use std::sync::Arc;
 
-use super::status;
-use crate::api::server::caller::{CallError, Caller, POSITION, WriteFields};
-use crate::api::server::proto::{self, store_server::Store};
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt as _, ready};
+use futures_util::stream::{self, Stream, StreamExt as _};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::{HeaderMap, Response};
+use prost::Message;
+use tonic::metadata::GRPC_CONTENT_TYPE;
+use tonic::{Status, body::Body};
+
+use super::{convert, status, wire};
+use crate::api::server::budget::{Budget, Buffer};
+use crate::api::server::caller::{CallError, Caller, POSITION, WriteFields, read_operations};
+use crate::api::server::proto;
 use crate::core::types::entry::{ListQuery, OperationResult, Page, Shapes, Version};
 use crate::core::types::error::{Error, Result};
+use crate::core::types::value::Shape;
 
 /// Size at which a page ends. By default, gRPC clients reject a message of more than 4 MiB.
 const PAGE_BYTES_MAX: usize = (4 << 20) - (16 << 10);
 
-type Reply<T> = Result<Response<T>, Status>;
+type Reply = Result<Response<Body>, CallError>;
 
-#[async_trait::async_trait]
-impl Store for Caller {
-    async fn get(&self, request: Request<proto::GetRequest>) -> Reply<proto::Entry> {
-        let proto::GetRequest { store, key } = request.into_inner();
-        let read =
-            reply(async { Ok(self.store(&store).await?.read(&key).await?) }).await?.into_inner();
+/// Call whose message has passed the check of the schema.
+pub(super) struct Call<'a> {
+    pub caller: &'a Caller,
+    pub budget: &'a Arc<Budget>,
+    pub headers: &'a HeaderMap,
+    pub message: &'a [u8],
+}
+
+impl Call<'_> {
+    /// Starts a method. Its future is boxed, so that no call has the size of the largest one.
+    pub fn start(&self, method: &str) -> BoxFuture<'_, Reply> {
+        match method {
+            "Get" => self.get().boxed(),
+            "Has" => self.has().boxed(),
+            "Put" => self.put().boxed(),
+            "Delete" => self.delete().boxed(),
+            "List" => self.list().boxed(),
+            "Transact" => self.transact().boxed(),
+            "Watch" => self.watch().boxed(),
+            "OpenSession" => self.open_session().boxed(),
+            "Info" => self.info().boxed(),
+            "Status" => self.status().boxed(),
+            _ => ready(Ok(Status::unimplemented("").into_http())).boxed(),
+        }
+    }
+
+    async fn get(&self) -> Reply {
+        let proto::GetRequest { store, key } = wire::decode(self.message)?;
+        let read = self.caller.store(&store).await?.read(&key).await?;
         let position = read.position;
-        with_position(reply(async { Ok((&read.into_present(&key)?.found).into()) }).await, position)
+        let response = match read.into_present(&key) {
+            Ok(read) => self.reply_with(|buffer| wire::write_entry(buffer, &read.found))?,
+            Err(absent) => super::error_response(absent),
+        };
+        Ok(with_position(response, position))
     }
 
-    async fn has(&self, request: Request<proto::HasRequest>) -> Reply<proto::HasResponse> {
-        let proto::HasRequest { store, key } = request.into_inner();
-        reply(async {
-            Ok(proto::HasResponse { present: self.store(&store).await?.has(&key).await? })
-        })
-        .await
+    async fn has(&self) -> Reply {
+        let proto::HasRequest { store, key } = wire::decode(self.message)?;
+        let present = self.caller.store(&store).await?.has(&key).await?;
+        self.reply(&proto::HasResponse { present })
     }
 
-    async fn put(&self, request: Request<proto::PutRequest>) -> Reply<proto::PutResponse> {
-        let is_repetition = is_repetition(&request, &request.get_ref().request_id);
-        let request = request.into_inner();
-        reply_to_write(is_repetition, async {
-            let fields = WriteFields {
-                key: &request.key,
-                value: request.value.map(TryInto::try_into).transpose()?,
-                ttl_seconds: request.ttl_seconds,
-                only_if_absent: request.only_if_absent,
-                if_version: request.if_version.as_deref(),
-            };
-            let request_id = unless_empty(&request.request_id);
-            match self
-                .write(&request.store, fields.into_put()?, &Shapes::default(), request_id)
-                .await?
-            {
-                OperationResult::Put(entry) => Ok((&entry).into()),
-                _ => Err(Error::internal("the store returned no entry for a put").into()),
+    async fn put(&self) -> Reply {
+        let mut memory = self.budget.reserve_for_write(self.message.len()).await?;
+        let (request, value) = wire::decode_write::<proto::PutRequest>(self.message)?;
+        memory.end_parsing();
+        let fields = WriteFields {
+            key: &request.key,
+            value,
+            ttl_seconds: request.ttl_seconds,
+            only_if_absent: request.only_if_absent,
+            if_version: request.if_version.as_deref(),
+        };
+        let put = fields.into_put()?;
+        let request_id = unless_empty(&request.request_id);
+        match self.caller.write(&request.store, put, &Shapes::default(), request_id).await {
+            Ok(OperationResult::Put(entry)) => self.reply(&proto::PutResponse::from(&entry)),
+            Ok(_) => Err(Error::internal("the store returned no entry for a put").into()),
+            Err(failure) => self.write_failed(failure, request_id),
+        }
+    }
+
+    async fn delete(&self) -> Reply {
+        let request: proto::DeleteRequest = wire::decode(self.message)?;
+        let if_version = request.if_version.as_deref();
+        let fields = WriteFields { key: &request.key, if_version, ..WriteFields::default() };
+        let delete = fields.into_delete()?;
+        let request_id = unless_empty(&request.request_id);
+        match self.caller.write(&request.store, delete, &Shapes::default(), request_id).await {
+            Ok(result) => {
+                let deleted = result == OperationResult::Deleted(true);
+                self.reply(&proto::DeleteResponse { deleted })
             }
-        })
-        .await
+            Err(failure) => self.write_failed(failure, request_id),
+        }
     }
 
-    async fn delete(&self, request: Request<proto::DeleteRequest>) -> Reply<proto::DeleteResponse> {
-        let is_repetition = is_repetition(&request, &request.get_ref().request_id);
-        let proto::DeleteRequest { store, key, if_version, request_id } = request.into_inner();
-        reply_to_write(is_repetition, async {
-            let if_version = if_version.as_deref();
-            let fields = WriteFields { key: &key, if_version, ..WriteFields::default() };
-            let (delete, request_id) = (fields.into_delete()?, unless_empty(&request_id));
-            let result = self.write(&store, delete, &Shapes::default(), request_id).await?;
-            Ok(proto::DeleteResponse { deleted: result == OperationResult::Deleted(true) })
-        })
-        .await
-    }
-
-    async fn list(&self, request: Request<proto::ListRequest>) -> Reply<proto::ListResponse> {
-        let proto::ListRequest { store, prefix, after, limit } = request.into_inner();
+    async fn list(&self) -> Reply {
+        let proto::ListRequest { store, prefix, after, limit } = wire::decode(self.message)?;
         let query = ListQuery::new().prefix(prefix).after(after).limit(limit as usize);
-        let read = reply(async { Ok(self.store(&store).await?.read_page(&query).await?) });
-        let read = read.await?.into_inner();
-        with_position(Ok(Response::new(encode_page(&read.found))), read.position)
+        let read = self.caller.store(&store).await?.read_page(&query).await?;
+        let response = self.reply_with(|buffer| write_page(buffer, &read.found))?;
+        Ok(with_position(response, read.position))
     }
 
-    async fn transact(
-        &self,
-        request: Request<proto::TransactRequest>,
-    ) -> Reply<proto::TransactResponse> {
-        let is_repetition = is_repetition(&request, &request.get_ref().request_id);
-        let proto::TransactRequest { store, operations, request_id } = request.into_inner();
-        reply_to_write(is_repetition, async {
-            let decode = |(index, operation): (usize, proto::Operation)| {
-                operation.try_into().map_err(|error: Error| error.with_detail("index", index))
-            };
-            let operations = (1..).zip(operations).map(decode).collect::<Result<Vec<_>>>()?;
-            let results = self
-                .transact(&store, &operations, &Shapes::default(), unless_empty(&request_id))
-                .await?;
-            Ok(proto::TransactResponse { results: results.iter().map(Into::into).collect() })
-        })
-        .await
+    async fn transact(&self) -> Reply {
+        let mut memory = self.budget.reserve_for_write(self.message.len()).await?;
+        let request: proto::TransactRequest =
+            wire::decode_without(self.message, wire::OPERATIONS_OF_TRANSACTION)?;
+        let messages = wire::occurrences(self.message, wire::OPERATIONS_OF_TRANSACTION);
+        let (operations, shapes) = read_operations(messages.map(|message| {
+            let (operation, value) = wire::decode_write(message)?;
+            Ok((convert::to_operation(&operation, value)?, Shape::Implied))
+        }))?;
+        memory.end_parsing();
+
+        let request_id = unless_empty(&request.request_id);
+        match self.caller.transact(&request.store, &operations, &shapes, request_id).await {
+            Ok(results) => {
+                let results = results.iter().map(Into::into).collect();
+                self.reply(&proto::TransactResponse { results })
+            }
+            Err(failure) => self.write_failed(failure, request_id),
+        }
     }
 
-    type WatchStream = BoxStream<'static, Result<proto::Change, Status>>;
-
-    async fn watch(&self, request: Request<proto::WatchRequest>) -> Reply<Self::WatchStream> {
-        let proto::WatchRequest { store, prefix, after } = request.into_inner();
-        reply(async {
-            let changes = self.watch(&store, prefix.into(), unless_empty(&after)).await?;
-            let encoded = changes.map(|change| match change {
-                Ok((change, _)) => Ok((&change).into()),
-                Err(error) => Err(status::encode(&error.into())),
-            });
-            Ok(encoded.boxed())
-        })
-        .await
+    /// Starts a watch. Each of its messages has a buffer of its own, which is freed when the message is sent.
+    async fn watch(&self) -> Reply {
+        let proto::WatchRequest { store, prefix, after } = wire::decode(self.message)?;
+        let changes = self.caller.watch(&store, prefix.into(), unless_empty(&after)).await?;
+        let budget = Arc::clone(self.budget);
+        Ok(respond_with_messages(changes.map(move |change| {
+            let (change, _shapes) = change?;
+            wire::frame(budget.buffer(), |buffer| wire::write_change(buffer, &change))
+        })))
     }
 
-    async fn open_session(
-        &self,
-        request: Request<proto::OpenSessionRequest>,
-    ) -> Reply<proto::OpenSessionResponse> {
-        let store = request.into_inner().store;
-        reply(async {
-            Ok(proto::OpenSessionResponse { session: self.open_session(&store).await? })
-        })
-        .await
+    async fn open_session(&self) -> Reply {
+        let proto::OpenSessionRequest { store } = wire::decode(self.message)?;
+        let session = self.caller.open_session(&store).await?;
+        self.reply(&proto::OpenSessionResponse { session })
     }
 
-    async fn info(&self, request: Request<proto::InfoRequest>) -> Reply<proto::InfoResponse> {
-        let store = request.into_inner().store;
-        reply(async { Ok(self.store(&store).await?.info()?.into()) }).await
+    async fn info(&self) -> Reply {
+        let proto::InfoRequest { store } = wire::decode(self.message)?;
+        let info = self.caller.store(&store).await?.info()?;
+        self.reply(&proto::InfoResponse::from(info))
     }
 
-    async fn status(&self, _: Request<proto::StatusRequest>) -> Reply<proto::StatusResponse> {
-        reply(async { Ok(self.stores.status().await?) }).await
+    async fn status(&self) -> Reply {
+        self.reply(&self.caller.stores.status().await?)
+    }
+
+    fn reply(&self, message: &impl Message) -> Reply {
+        self.reply_with(|buffer| wire::write_message(buffer, message))
+    }
+
+    fn reply_with(&self, write: impl FnOnce(&mut Buffer) -> Result<()>) -> Reply {
+        let message = wire::frame(self.budget.buffer(), write)?;
+        Ok(respond_with_messages(stream::iter([Ok(message)])))
+    }
+
+    /// Answers a write that the store has not confirmed.
+    fn write_failed(&self, failure: CallError, request_id: Option<&str>) -> Reply {
+        // The client's policy may have sent the write before. Without an id, the store can't recognize it.
+        let attempts = self.headers.get("grpc-previous-rpc-attempts");
+        if request_id.is_none() && attempts.is_some_and(|attempts| attempts != "0") {
+            return Ok(status::encode_for_repetition(failure).into_http());
+        }
+        Err(failure)
     }
 }
 
-async fn reply<T>(call: impl Future<Output = Result<T, CallError>>) -> Reply<T> {
-    call.await.map(Response::new).map_err(|error| status::encode(&error))
-}
-
-async fn reply_to_write<T>(
-    is_repetition: bool,
-    write: impl Future<Output = Result<T, CallError>>,
-) -> Reply<T> {
-    write.await.map(Response::new).map_err(|error| match is_repetition {
-        true => status::encode_for_repetition(error),
-        false => status::encode(&error),
-    })
-}
-
-/// Returns true if the client's policy has sent a write before, and the store can't recognize it.
-fn is_repetition<T>(request: &Request<T>, request_id: &str) -> bool {
-    let attempts = request.metadata().get("grpc-previous-rpc-attempts");
-    request_id.is_empty() && attempts.is_some_and(|attempts| attempts != "0")
+/// Returns a response that sends messages up to the first error, and then its status.
+fn respond_with_messages(
+    messages: impl Stream<Item = Result<Bytes>> + Send + 'static,
+) -> Response<Body> {
+    let frames = messages.map(|message| match message {
+        Ok(message) => Frame::data(message),
+        Err(error) => status::trailers(&status::encode(&error.into())),
+    });
+    // OK is the final status, unless an error comes first: hyper stops at the first trailers.
+    let ok = stream::once(async { status::trailers(&Status::ok("")) });
+    let body = StreamBody::new(frames.chain(ok).map(Ok::<_, Infallible>));
+    let mut response = Response::new(Body::new(body));
+    response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    response
 }
 
 /// Adds the position of a read to the metadata of its response, or of its error for an absent key.
 ///
 /// It is no field, because Rust programs build and match the generated messages.
-fn with_position<T>(mut reply: Reply<T>, position: Option<Version>) -> Reply<T> {
+fn with_position(mut response: Response<Body>, position: Option<Version>) -> Response<Body> {
     if let Some(position) = position {
-        let metadata = reply.as_mut().map_or_else(Status::metadata_mut, Response::metadata_mut);
-        metadata.insert(POSITION, position.to_string().try_into().expect("a version is ASCII"));
+        let position = HeaderValue::try_from(position.to_string()).expect("a version is ASCII");
+        response.headers_mut().insert(POSITION, position);
     }
-    reply
+    response
 }
 
 /// Returns None for an empty string, which is how protobuf represents an absent one.
@@ -168,17 +216,19 @@ fn unless_empty(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
-/// Converts a page, and ends it early if its message would be too large.
-fn encode_page(page: &Page) -> proto::ListResponse {
-    let mut items = Vec::new();
-    let mut bytes = 0;
-    for entry in page.items.iter().map(proto::Entry::from) {
-        bytes += entry.encoded_len();
-        if bytes > PAGE_BYTES_MAX && !items.is_empty() {
-            let cursor = page.items[items.len() - 1].key.to_string();
-            return proto::ListResponse { items, cursor, has_more: true };
+/// Appends the fields of a `ListResponse`, and ends the page early if the message would be too large.
+fn write_page(buffer: &mut Buffer, page: &Page) -> Result<()> {
+    let mut cursor = page.cursor.clone();
+    let mut has_more = page.has_more;
+    for (index, entry) in page.items.iter().enumerate() {
+        let start = buffer.len();
+        wire::write_nested(buffer, wire::ITEMS_OF_PAGE, |buffer| wire::write_entry(buffer, entry))?;
+        if buffer.len() > PAGE_BYTES_MAX && index > 0 {
+            buffer.make_room(0)?.truncate(start);
+            cursor = page.items[index - 1].key.to_string();
+            has_more = true;
+            break;
         }
-        items.push(entry);
     }
-    proto::ListResponse { items, cursor: page.cursor.clone(), has_more: page.has_more }
+    wire::write_message(buffer, &proto::ListResponse { items: Vec::new(), cursor, has_more })
 }

@@ -3,18 +3,16 @@
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use hyper::header::{CONTENT_ENCODING, CONTENT_RANGE, HeaderName, TRANSFER_ENCODING};
-use hyper::{HeaderMap, Request};
+use hyper::header::{CONTENT_ENCODING, CONTENT_RANGE, CONTENT_TYPE, HeaderName, TRANSFER_ENCODING};
+use hyper::{HeaderMap, Method, Request};
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
-use crate::adapters::json::{self, Tokens, payload};
-use crate::api::server::budget::{Budget, Reservation};
-use crate::api::server::caller::WriteFields;
+use crate::adapters::json::{self, envelope, payload};
+use crate::api::server::caller::{WriteFields, check_field_size, read_operations};
 use crate::core::types::entry::{Operation, Shapes};
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::TRANSACTION_OPERATIONS_MAX;
@@ -71,12 +69,12 @@ impl Input<'_> {
     }
 
     /// Returns the body as a value: a string if its type is `application/octet-stream`, else JSON.
-    pub fn value(&self, budget: &Arc<Budget>) -> Result<((Value, Shape), Reservation)> {
+    pub fn value(&self) -> Result<(Value, Shape)> {
         let content_type = self.header("content-type")?.unwrap_or_default();
-        let media_type = content_type.split(';').next().unwrap_or_default().trim();
         let body = self.body()?;
-        if media_type.eq_ignore_ascii_case(super::BYTES) {
-            return Ok(((Value::String(body.clone()), Shape::Implied), budget.reserve(0)?));
+        if is_bytes(content_type) {
+            // A store that kept a slice of the body would keep its reservation.
+            return Ok((Value::String(Bytes::copy_from_slice(body)), Shape::Implied));
         }
         // `text/plain` is JSON too, because `fetch` gives that type to the result of `JSON.stringify`.
         let json = as_json(body).map_err(|error| {
@@ -84,31 +82,20 @@ impl Input<'_> {
                 "a string needs quotes, and raw bytes need Content-Type: application/octet-stream";
             Error::invalid(format!("{}; {remedy}", error.message()))
         })?;
-        let memory = budget.reserve_for_decoding(count_parts(json))?;
-        Ok((decode_value(json)?, memory))
+        decode_value(json)
     }
 
     /// Returns the operations of a transaction. They have the same fields as in Lua.
-    pub fn operations(
-        &self,
-        budget: &Arc<Budget>,
-    ) -> Result<(Vec<Operation>, Shapes, Reservation)> {
-        let json = as_json(self.body()?)?;
-        let memory = budget.reserve_for_decoding(count_parts(json))?;
-        let body = Object::parse(json)?;
-        body.check_names(&["operations"])?;
-        let list = body.0.get("operations").and_then(|list| serde_json::from_str(list.get()).ok());
-        let list: Vec<&RawValue> =
-            list.ok_or_else(|| Error::invalid("the body needs a list named operations"))?;
-
+    pub fn operations(&self) -> Result<(Vec<Operation>, Shapes)> {
+        let body = self.body()?;
+        let object = Object::parse(as_json(body)?)?;
+        object.check_names(&["operations"])?;
         // One operation over the limit is enough for the store to reject the transaction.
-        let operations = (1_usize..).zip(list).take(TRANSACTION_OPERATIONS_MAX + 1);
-        let mut shapes = Shapes::default();
-        let decode = |(index, json): (usize, &RawValue)| {
-            decode_operation(json.get(), &mut shapes)
-                .map_err(|error| error.with_detail("index", index))
-        };
-        Ok((operations.map(decode).collect::<Result<_>>()?, shapes, memory))
+        let count = TRANSACTION_OPERATIONS_MAX + 1;
+        let list = object.0.get("operations");
+        let list = list.and_then(|list| envelope::first_items(list.get(), count).ok());
+        let list = list.ok_or_else(|| Error::invalid("the body needs a list named operations"))?;
+        read_operations(list.into_iter().map(|json| decode_operation(json.get())))
     }
 
     /// Returns the body. Fails if it is only a part of what the client means, or is compressed.
@@ -156,7 +143,7 @@ impl Parameter {
 
 impl<'a> Object<'a> {
     fn parse(json: &'a str) -> Result<Self> {
-        serde_json::from_str(json).map(Self).map_err(|_| Error::invalid("expected a JSON object"))
+        envelope::fields(json).map(Self).map_err(|_| Error::invalid("expected a JSON object"))
     }
 
     fn check_names(&self, known: &[&str]) -> Result<()> {
@@ -167,9 +154,22 @@ impl<'a> Object<'a> {
     }
 
     fn get<T: DeserializeOwned>(&self, name: &str, expected: &str) -> Result<Option<T>> {
-        let parsed = self.0.get(name).map(|json| serde_json::from_str(json.get())).transpose();
-        parsed.map_err(|_| Error::invalid(format!("the field {name} must be {expected}")))
+        let Some(json) = self.0.get(name).map(|json| json.get()) else { return Ok(None) };
+        check_field_size(name, json.len())?;
+        let wrong_type = |_| Error::invalid(format!("the field {name} must be {expected}"));
+        serde_json::from_str(json).map(Some).map_err(wrong_type)
     }
+}
+
+/// Returns true if the whole body of a request is one string to store.
+pub(in crate::api::server) fn is_put_of_bytes<B>(request: &Request<B>) -> bool {
+    let content_type = request.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    request.method() == Method::PUT && content_type.is_some_and(is_bytes)
+}
+
+fn is_bytes(content_type: &str) -> bool {
+    let media_type = content_type.split(';').next().unwrap_or_default();
+    media_type.trim().eq_ignore_ascii_case(super::BYTES)
 }
 
 /// Returns the items of a header that is a list, from all of its lines (RFC 9110, section 5.6.1).
@@ -205,12 +205,7 @@ fn as_json(body: &[u8]) -> Result<&str> {
     json::check(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body))
 }
 
-/// Returns the number of objects, arrays, names and scalars in valid JSON.
-fn count_parts(json: &str) -> usize {
-    Tokens(json).filter(|token| !matches!(*token, "}" | "]" | ":" | ",")).count()
-}
-
-fn decode_operation(json: &str, shapes: &mut Shapes) -> Result<Operation> {
+fn decode_operation(json: &str) -> Result<(Operation, Shape)> {
     let object = Object::parse(json)?;
     let kind: Option<String> = object.get("op", "a string")?;
     let (absent, names): (_, &[&str]) = match kind.as_deref() {
@@ -230,26 +225,19 @@ fn decode_operation(json: &str, shapes: &mut Shapes) -> Result<Operation> {
         only_if_absent: object.get(absent, "true or false")?.unwrap_or_default(),
         if_version: if_version.as_deref(),
     };
-    match kind.as_deref() {
-        Some("put") => {
-            fields.into_put().inspect(|put| shapes.insert(put.key(), shape.unwrap_or_default()))
-        }
+    let operation = match kind.as_deref() {
+        Some("put") => fields.into_put(),
         Some("delete") => fields.into_delete(),
         Some("check") => fields.into_check(),
         _ => Err(Error::invalid("the field op must be \"put\", \"delete\" or \"check\"")),
-    }
+    };
+    Ok((operation?, shape.unwrap_or_default()))
 }
 
 /// Converts valid JSON to a value. Fails rather than round a number.
 fn decode_value(json: &str) -> Result<(Value, Shape)> {
     json::check_numbers(json)?;
-    // The errors of payloads are `INTERNAL`, because they normally come from a database.
-    payload::decode_shaped(json.as_bytes()).map_err(|error| {
-        let details = error.details().iter();
-        details.fold(Error::invalid(error.message()), |invalid, (name, value)| {
-            invalid.with_detail(name, value.clone())
-        })
-    })
+    payload::decode_input(json.as_bytes())
 }
 
 fn unknown(what: &str, name: &str, known: &[&str]) -> Error {

@@ -34,6 +34,7 @@ use input::{Input, percent_decoded};
 
 pub(super) use documentation::documentation;
 pub(super) use events::ErrorFormat;
+pub(super) use input::is_put_of_bytes;
 
 const JSON: &str = "application/json";
 const BYTES: &str = "application/octet-stream";
@@ -103,7 +104,11 @@ impl Call<'_> {
         let [prefix, after, limit] = self.input.parameters(["prefix", "after", "limit"])?;
         let query = ListQuery::new().limit(limit.number()?).prefix(prefix.bytes).after(after.bytes);
         let read = self.caller.store(store).await?.read_page(&query).await?;
-        Ok(with_position(self.view(output::page(&read)?)?, read.position))
+        let response = match self.conditions()?.answer_read(None) {
+            Some(answer) => answer,
+            None => whole_response(StatusCode::OK, JSON, output::page(&read, self.budget)?),
+        };
+        Ok(with_position(response, read.position))
     }
 
     async fn open_session(&self, store: &str) -> Reply {

@@ -1,21 +1,42 @@
-//! Writes results and errors as JSON. Values have the form of [`payload`], which loses nothing.
+//! Writes results and errors as JSON. Values have the form of a [`Payload`], which loses nothing.
 
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::Serialize;
 use serde_json::{Map, Value as Json, json};
 
-use crate::adapters::json::payload;
+use crate::adapters::json::payload::Payload;
+use crate::api::server::budget::{Budget, Buffer};
 use crate::api::server::caller::{CallError, revision_of};
 use crate::api::server::proto::StatusResponse;
-use crate::core::types::entry::{Change, Entry, Event, OperationResult, Page, Read, Shapes};
-use crate::core::types::error::{Outcome, Result};
+use crate::core::types::entry::{Change, Entry, OperationResult, Page, Read, Shapes};
+use crate::core::types::error::{Error, Outcome, Result};
 use crate::core::types::value::Shape;
 use crate::stores::store::Info;
 
-pub(super) fn entry(entry: &Entry, shape: &Shape) -> Result<String> {
-    // The value is already text, so it is joined with the other members as text.
-    let value =
-        String::from_utf8(payload::encode_shaped(&entry.value, shape)?).expect("JSON is UTF-8");
-    let metadata = metadata(entry).to_string();
-    Ok(format!(r#"{{"key":{},"value":{value},{}"#, json!(entry.key.as_str()), &metadata[1..]))
+pub(super) fn entry(entry: &Entry, shape: &Shape, budget: &Arc<Budget>) -> Result<Bytes> {
+    let mut body = budget.buffer();
+    write_entry(&mut body, entry, shape)?;
+    body.append(b"\n")?;
+    Ok(body.finish())
+}
+
+fn write_entry(body: &mut Buffer, entry: &Entry, shape: &Shape) -> Result<()> {
+    body.append(br#"{"key":"#)?;
+    write_json(body, entry.key.as_str())?;
+    body.append(br#","value":"#)?;
+    write_json(body, &Payload::new(&entry.value, shape)?)?;
+    // The metadata continues the same object, so its opening brace becomes a comma.
+    body.append(b",")?;
+    body.append(&metadata(entry).to_string().as_bytes()[1..])
+}
+
+fn write_json(body: &mut Buffer, json: &(impl Serialize + ?Sized)) -> Result<()> {
+    serde_json::to_writer(body, json).map_err(|error| {
+        io::Error::from(error).downcast::<Error>().expect("only the budget fails a write")
+    })
 }
 
 /// Returns the fields of an entry that the store has chosen.
@@ -35,27 +56,53 @@ pub(super) fn result(result: &OperationResult) -> Json {
     }
 }
 
-pub(super) fn page(Read { found: page, position, shapes }: &Read<Page>) -> Result<String> {
-    let items = page.items.iter().map(|item| entry(item, shapes.get(&item.key)));
-    let items = items.collect::<Result<Vec<_>>>()?.join(",");
-    let position = position.map(|it| format!(r#","position":"{it}""#)).unwrap_or_default();
-    let (cursor, has_more) = (json!(page.cursor), page.has_more);
-    Ok(format!(r#"{{"items":[{items}],"cursor":{cursor},"has_more":{has_more}{position}}}"#))
+/// Returns a page. It ends early if its JSON, which can be eleven times its size, would exceed the budget.
+pub(super) fn page(read: &Read<Page>, budget: &Arc<Budget>) -> Result<Bytes> {
+    let Read { found: page, position, shapes } = read;
+    let mut cursor = page.cursor.as_str();
+    let mut has_more = page.has_more;
+    let mut body = budget.buffer();
+    body.append(br#"{"items":["#)?;
+    for (index, item) in page.items.iter().enumerate() {
+        if body.len() >= budget.page_bytes_max() {
+            cursor = page.items[index - 1].key.as_str();
+            has_more = true;
+            break;
+        }
+        if index > 0 {
+            body.append(b",")?;
+        }
+        write_entry(&mut body, item, shapes.packed(&item.key))?;
+    }
+    body.append(format!(r#"],"cursor":{},"has_more":{has_more}"#, json!(cursor)).as_bytes())?;
+    if let Some(position) = position {
+        body.append(format!(r#","position":"{position}""#).as_bytes())?;
+    }
+    body.append(b"}\n")?;
+    Ok(body.finish())
 }
 
 /// Returns a change as a server-sent event.
-pub(super) fn event(change: &Change, shapes: &Shapes) -> Result<String> {
-    let key_event = |event: &Event| {
-        let (kind, key) = (event.kind.as_str(), json!(event.key.as_str()));
-        let entry = event
-            .entry
-            .as_ref()
-            .map_or(Ok("null".to_owned()), |it| entry(it, shapes.get(&it.key)))?;
-        Ok(format!(r#"{{"kind":"{kind}","key":{key},"entry":{entry}}}"#))
-    };
-    let events = change.events.iter().map(key_event).collect::<Result<Vec<_>>>()?.join(",");
+pub(super) fn event(change: &Change, shapes: &Shapes, budget: &Arc<Budget>) -> Result<Bytes> {
     let version = change.revision;
-    Ok(format!("id: {version}\ndata: {{\"version\":\"{version}\",\"events\":[{events}]}}\n\n"))
+    let mut body = budget.buffer();
+    body.append(format!("id: {version}\ndata: ").as_bytes())?;
+    body.append(format!(r#"{{"version":"{version}","events":["#).as_bytes())?;
+    for (index, event) in change.events.iter().enumerate() {
+        if index > 0 {
+            body.append(b",")?;
+        }
+        let kind = event.kind.as_str();
+        let key = json!(event.key.as_str());
+        body.append(format!(r#"{{"kind":"{kind}","key":{key},"entry":"#).as_bytes())?;
+        match &event.entry {
+            Some(entry) => write_entry(&mut body, entry, shapes.packed(&entry.key))?,
+            None => body.append(b"null")?,
+        }
+        body.append(b"}")?;
+    }
+    body.append(b"]}\n\n")?;
+    Ok(body.finish())
 }
 
 /// Returns the server-sent event that ends a watch.

@@ -52,7 +52,9 @@ impl Call<'_> {
         // Only a header has the position: it changes with other keys, and the ETag promises equal bodies.
         let position = read.position;
         let answer = match read.into_present(key) {
-            Ok(read) => self.entry(&read.found, read.shapes.get(&read.found.key), &conditions)?,
+            Ok(read) => {
+                self.entry(&read.found, read.shapes.packed(&read.found.key), &conditions)?
+            }
             Err(absent) => error_response(&absent.into()),
         };
         Ok(with_position(answer, position))
@@ -72,7 +74,10 @@ impl Call<'_> {
             return Ok(answer);
         }
         match representation {
-            Representation::Json => Ok(with_etag(self.ok(output::entry(entry, shape)?)?, etag)),
+            Representation::Json => {
+                let body = output::entry(entry, shape, self.budget)?;
+                Ok(with_etag(whole_response(StatusCode::OK, JSON, body), etag))
+            }
             Representation::Plain(bytes, content_type) => self.plain(bytes, content_type, etag),
         }
     }

@@ -31,18 +31,20 @@ impl Call<'_> {
         let mut fields = WriteFields { key, ..WriteFields::default() };
         let is_put = self.input.0.method() == Method::PUT;
         let mut shapes = Shapes::default();
-        let (operation, _decoded) = if is_put {
+        let mut memory = self.budget.reserve_for_write(self.input.0.body().len()).await?;
+        let operation = if is_put {
             let [ttl] = self.input.parameters(["ttl"])?;
             fields.ttl_seconds = ttl.not_empty()?.number()?;
-            let ((value, shape), memory) = self.input.value(self.budget)?;
+            let (value, shape) = self.input.value()?;
             fields.value = Some(value);
             let put = fields.into_put()?;
             shapes.insert(put.key(), shape);
-            (put, Some(memory))
+            put
         } else {
             let [] = self.input.parameters([])?;
-            (fields.into_delete()?, None)
+            fields.into_delete()?
         };
+        memory.end_parsing();
 
         // A delete cannot require that its key is absent.
         let Some(condition) =
@@ -150,7 +152,9 @@ impl Call<'_> {
         if !self.conditions()?.are_absent() {
             return Err(Error::invalid("a transaction has its conditions in the body").into());
         }
-        let (operations, shapes, _decoded) = self.input.operations(self.budget)?;
+        let mut memory = self.budget.reserve_for_write(self.input.0.body().len()).await?;
+        let (operations, shapes) = self.input.operations()?;
+        memory.end_parsing();
         match self.caller.transact(store, &operations, &shapes, self.input.request_id()?).await {
             Ok(results) => {
                 let results: Vec<_> = results.iter().map(output::result).collect();

@@ -22,33 +22,20 @@
 //! example unsorted keys or a padded varint, so valid bytes are always canonical. Both directions
 //! enforce [`VALUE_DEPTH_MAX`] and [`VALUE_BYTES_MAX`].
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
 use super::Shape;
-use crate::core::types::codec::{DecodeError, Reader, Writer, varint_at};
+use super::document::{Document, check_shape, check_value};
+use super::shape::{SHAPE_BYTES, SHAPE_LIST, SHAPE_MAP, SHAPE_NULL};
+use crate::core::types::codec::{DecodeError, Writer};
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
-use crate::core::types::value_types::{Table, TableKey, Value, canonical_bits};
+use crate::core::types::value_types::view::{
+    Cursor, IS_VALID, Scalar, TAG_INTEGER, TAG_TABLE, TAG_TRUE,
+};
+use crate::core::types::value_types::{Table, Value};
 
-const TAG_FALSE: u8 = 1;
-const TAG_TRUE: u8 = 2;
-const TAG_INTEGER: u8 = 3;
-const TAG_FLOAT: u8 = 4;
-const TAG_STRING: u8 = 5;
-const TAG_TABLE: u8 = 6;
 const TAG_SHAPED: u8 = 7;
-
-const SHAPE_NULL: u8 = 1;
-const SHAPE_BYTES: u8 = 2;
-const SHAPE_LIST: u8 = 3;
-const SHAPE_MAP: u8 = 4;
-
-/// Smallest size of an encoded value or key in bytes: a tag without content.
-const VALUE_BYTES_MIN: usize = 1;
-/// Smallest size of an encoded key with its value in bytes.
-const PAIR_BYTES_MIN: usize = 2 * VALUE_BYTES_MIN;
 
 /// Size in bytes above which [`Encoded::detached`] shares the buffer instead of copying it.
 const DETACHED_BYTES_MAX: usize = 64 << 10;
@@ -65,6 +52,10 @@ impl Encoded {
     /// `INVALID` if the value has more than [`VALUE_DEPTH_MAX`] nested tables, or its encoding more
     /// than [`VALUE_BYTES_MAX`] bytes. `details.limit` contains the limit.
     pub fn new(value: &Value) -> Result<Self> {
+        // The encoding of a packed table may be a slice of a whole page, which a store must not keep.
+        if let Some(encoding) = value.as_table().and_then(Table::encoding) {
+            return Ok(Self(Bytes::copy_from_slice(encoding)));
+        }
         let mut writer = Writer::with_capacity(size_hint(value));
         encode(&mut writer, value, 0)?;
         Ok(Self(writer.finish()))
@@ -110,12 +101,25 @@ impl Encoded {
     /// # Errors
     /// If the bytes are not canonical, or exceed a limit.
     pub fn from_bytes(bytes: Bytes) -> Result<Self, DecodeError> {
-        if bytes.first() == Some(&TAG_SHAPED) {
-            check_shaped(bytes.clone())?;
-        } else if bytes.len() > VALUE_BYTES_MAX
-            || end_of_document(&bytes, 0, 0) != Some(bytes.len())
-        {
-            decode_value(bytes.clone())?;
+        let mut cursor = Cursor::new(&bytes);
+        if bytes.len() > VALUE_BYTES_MAX {
+            return Err(cursor.expected("a value over the limit"));
+        }
+        if bytes.first() != Some(&TAG_SHAPED) {
+            check_whole_value(&bytes)?;
+            return Ok(Self(bytes));
+        }
+
+        cursor.byte("a tag")?;
+        let value = cursor.string("a value")?;
+        check_whole_value(value)?;
+        let shape = cursor.rest();
+        check_shape(&mut cursor, 0)?;
+        if !cursor.rest().is_empty() {
+            return Err(cursor.expected("the end of the shape"));
+        }
+        if !Document::new(value, shape).is_canonical() {
+            return Err(cursor.expected("the shape of this value"));
         }
         Ok(Self(bytes))
     }
@@ -140,17 +144,34 @@ impl Encoded {
     /// Returns the value. Its strings share the bytes of the encoding.
     #[must_use]
     pub fn decode(&self) -> Value {
-        decode_value(self.without_shape().0).expect("an Encoded is always valid")
+        let Self(encoding) = self.without_shape();
+        // A table is decoded when its owner first looks into it.
+        if encoding[0] == TAG_TABLE {
+            return Value::Table(Table::packed(encoding));
+        }
+        Value::of_scalar(Cursor::new(&encoding).valid_scalar(), &encoding)
     }
 
     /// Returns the shape of the value.
     #[must_use]
     pub fn shape(&self) -> Shape {
+        self.packed_shape().into_unpacked()
+    }
+
+    /// Returns the shape without decoding it, for [`Shapes`](crate::entry::Shapes) or another encoder.
+    pub(crate) fn packed_shape(&self) -> Shape {
         if !self.has_shape() {
             return Shape::Implied;
         }
-        let shape = split(self.0.clone()).and_then(|(_, mut rest)| decode_shape(&mut rest, 0));
-        shape.expect("an Encoded is always valid")
+        let (value, shape) = self.split();
+        Shape::packed(&value, shape)
+    }
+
+    /// Returns the encodings of a value that has a shape, and of that shape.
+    fn split(&self) -> (Bytes, Bytes) {
+        let mut cursor = Cursor::new(&self.0[1..]);
+        let value = cursor.string("a value").expect(IS_VALID);
+        (self.0.slice_ref(value), self.0.slice_ref(cursor.rest()))
     }
 
     pub(crate) fn has_shape(&self) -> bool {
@@ -162,7 +183,8 @@ impl Encoded {
         if !self.has_shape() {
             return self.clone();
         }
-        Self(split(self.0.clone()).expect("an Encoded is always valid").0)
+        let (value, _) = self.split();
+        Self(value)
     }
 
     /// Returns the bytes.
@@ -197,7 +219,8 @@ const fn size_hint(value: &Value) -> usize {
     }
 }
 
-fn too_large(bytes: usize) -> Error {
+/// Returns the error for a value whose encoding has at least this size.
+pub(crate) fn too_large(bytes: usize) -> Error {
     Error::invalid(format!(
         "the value is too large: at least {bytes} bytes encoded, the limit is {VALUE_BYTES_MAX}"
     ))
@@ -205,40 +228,28 @@ fn too_large(bytes: usize) -> Error {
     .with_detail("actual", bytes)
 }
 
+pub(crate) fn too_deep() -> Error {
+    Error::invalid(format!(
+        "the value is nested too deeply: the limit is {VALUE_DEPTH_MAX} levels of tables"
+    ))
+    .with_detail("limit", VALUE_DEPTH_MAX)
+}
+
 fn encode(writer: &mut Writer, value: &Value, depth: usize) -> Result<()> {
     match value {
-        Value::Boolean(false) => writer.byte(TAG_FALSE),
-        Value::Boolean(true) => writer.byte(TAG_TRUE),
-        Value::Integer(i) => encode_integer(writer, *i),
-        Value::Float(x) => encode_float(writer, *x),
-        Value::String(s) => encode_string(writer, s),
+        Value::Boolean(boolean) => Scalar::Boolean(*boolean).write(writer),
+        Value::Integer(integer) => Scalar::Integer(*integer).write(writer),
+        Value::Float(float) => Scalar::Float(*float).write(writer),
+        Value::String(string) => Scalar::String(string).write(writer),
         Value::Table(table) => encode_table(writer, table, depth + 1)?,
     }
     if writer.len() > VALUE_BYTES_MAX { Err(too_large(writer.len())) } else { Ok(()) }
 }
 
-fn encode_integer(writer: &mut Writer, integer: i64) {
-    writer.byte(TAG_INTEGER);
-    writer.signed(integer);
-}
-
-fn encode_float(writer: &mut Writer, float: f64) {
-    writer.byte(TAG_FLOAT);
-    writer.fixed(canonical_bits(float));
-}
-
-fn encode_string(writer: &mut Writer, string: &[u8]) {
-    writer.byte(TAG_STRING);
-    writer.bytes(string);
-}
-
 fn encode_table(writer: &mut Writer, table: &Table, depth: usize) -> Result<()> {
     // `depth` is the number of nested tables, including this one. `encode` adds 1 for each table in it.
     if depth > VALUE_DEPTH_MAX {
-        return Err(Error::invalid(format!(
-            "the value is nested too deeply: the limit is {VALUE_DEPTH_MAX} levels of tables"
-        ))
-        .with_detail("limit", VALUE_DEPTH_MAX));
+        return Err(too_deep());
     }
     // First write the values of the keys 1 to n, then all other keys with their values.
     writer.byte(TAG_TABLE);
@@ -248,20 +259,10 @@ fn encode_table(writer: &mut Writer, table: &Table, depth: usize) -> Result<()> 
     }
     writer.count(table.non_array_pairs().len());
     for (key, value) in table.non_array_pairs() {
-        encode_key(writer, key);
+        key.as_scalar().write(writer);
         encode(writer, value, depth)?;
     }
     Ok(())
-}
-
-fn encode_key(writer: &mut Writer, key: &TableKey) {
-    match key {
-        TableKey::Boolean(false) => writer.byte(TAG_FALSE),
-        TableKey::Boolean(true) => writer.byte(TAG_TRUE),
-        TableKey::Integer(i) => encode_integer(writer, *i),
-        TableKey::Float(x) => encode_float(writer, *x),
-        TableKey::String(s) => encode_string(writer, s),
-    }
 }
 
 /// Encodes a canonical shape. An implied shape has no bytes.
@@ -270,167 +271,33 @@ pub(crate) fn encode_shape(writer: &mut Writer, shape: &Shape) {
         Shape::Implied => return,
         Shape::Null => return writer.byte(SHAPE_NULL),
         Shape::Bytes => return writer.byte(SHAPE_BYTES),
+        Shape::Packed(packed) => return writer.raw(&packed.encoding),
         Shape::List(parts) => (SHAPE_LIST, parts),
         Shape::Map(parts) => (SHAPE_MAP, parts),
     };
     writer.byte(tag);
     writer.count(parts.len());
     for (key, shape) in parts {
-        encode_key(writer, key);
+        key.as_scalar().write(writer);
         encode_shape(writer, shape);
     }
 }
 
-/// Splits a value with a shape into the encoding of the value and a reader for the shape.
-fn split(bytes: Bytes) -> Result<(Bytes, Reader), DecodeError> {
-    let mut reader = Reader::new(bytes);
-    reader.byte("a tag")?;
-    Ok((reader.bytes("a value")?, reader))
-}
-
-fn check_shaped(bytes: Bytes) -> Result<(), DecodeError> {
-    if bytes.len() > VALUE_BYTES_MAX {
-        return Err(Reader::new(bytes).expected("a value over the limit"));
+/// Checks bytes that must be exactly one value, without a shape.
+fn check_whole_value(bytes: &[u8]) -> Result<(), DecodeError> {
+    let mut cursor = Cursor::new(bytes);
+    check_value(&mut cursor, 0)?;
+    if !cursor.rest().is_empty() {
+        return Err(cursor.expected("the end of the value"));
     }
-    let (value, mut reader) = split(bytes)?;
-    let shape = decode_shape(&mut reader, 0)?;
-    if shape.canonical(&decode_value(value)?).as_ref() != Some(&shape) {
-        return Err(reader.expected("the shape of this value"));
-    }
-    reader.finish("the end of the shape")
-}
-
-fn decode_shape(reader: &mut Reader, depth: usize) -> Result<Shape, DecodeError> {
-    let with_parts = match reader.byte("a shape")? {
-        SHAPE_NULL => return Ok(Shape::Null),
-        SHAPE_BYTES => return Ok(Shape::Bytes),
-        SHAPE_LIST if depth < VALUE_DEPTH_MAX => Shape::List,
-        SHAPE_MAP if depth < VALUE_DEPTH_MAX => Shape::Map,
-        _ => return Err(reader.expected("a shape")),
-    };
-    let mut parts = BTreeMap::new();
-    for _ in 0..reader.count(PAIR_BYTES_MIN, "the number of parts")? {
-        let key = decode_key(reader)?;
-        if parts.last_key_value().is_some_and(|(previous, _)| *previous >= key) {
-            return Err(reader.expected("parts in order"));
-        }
-        parts.insert(key, decode_shape(reader, depth + 1)?);
-    }
-    Ok(with_parts(parts))
-}
-
-/// Returns the offset after a valid value whose tables have only text keys besides their arrays.
-///
-/// A start checks every value, and building each would take most of its time. None leaves the
-/// decision to [`decode`].
-fn end_of_document(bytes: &[u8], start: usize, depth: usize) -> Option<usize> {
-    let string_at = |at: &mut usize| {
-        let length = usize::try_from(varint_at(bytes, at)?).ok()?;
-        bytes[*at..].get(..length).inspect(|_| *at += length)
-    };
-    let mut at = start + 1;
-    match *bytes.get(start)? {
-        TAG_FALSE | TAG_TRUE => {}
-        TAG_INTEGER => _ = varint_at(bytes, &mut at)?,
-        TAG_FLOAT if !f64::from_be_bytes(*bytes[at..].first_chunk()?).is_nan() => at += 8,
-        TAG_STRING => _ = string_at(&mut at)?,
-        TAG_TABLE if depth < VALUE_DEPTH_MAX => {
-            for _ in 0..varint_at(bytes, &mut at)? {
-                at = end_of_document(bytes, at, depth + 1)?;
-            }
-            let mut previous_key = None;
-            for _ in 0..varint_at(bytes, &mut at)? {
-                at += (*bytes.get(at)? == TAG_STRING).then_some(1)?;
-                previous_key = Some(string_at(&mut at).filter(|key| Some(*key) > previous_key)?);
-                at = end_of_document(bytes, at, depth + 1)?;
-            }
-        }
-        _ => return None,
-    }
-    Some(at)
-}
-
-fn decode_value(bytes: Bytes) -> Result<Value, DecodeError> {
-    let mut reader = Reader::new(bytes);
-    if reader.remaining() > VALUE_BYTES_MAX {
-        return Err(reader.expected("a value over the limit"));
-    }
-    let value = decode(&mut reader, 0)?;
-    reader.finish("the end of the value")?;
-    Ok(value)
-}
-
-fn decode(reader: &mut Reader, depth: usize) -> Result<Value, DecodeError> {
-    Ok(match reader.byte("a tag")? {
-        TAG_FALSE => Value::Boolean(false),
-        TAG_TRUE => Value::Boolean(true),
-        TAG_INTEGER => Value::Integer(reader.signed("an integer")?),
-        TAG_FLOAT => Value::Float(decode_float(reader)?),
-        TAG_STRING => Value::String(reader.bytes("a string")?),
-        TAG_TABLE => Value::Table(decode_table(reader, depth + 1)?),
-        _ => return Err(reader.expected("a tag")),
-    })
-}
-
-fn decode_float(reader: &mut Reader) -> Result<f64, DecodeError> {
-    let bits = reader.fixed("a float")?;
-    let float = f64::from_bits(bits);
-    if canonical_bits(float) == bits { Ok(float) } else { Err(reader.expected("a canonical NaN")) }
-}
-
-/// Decodes the content of a table. The caller has already read its type tag.
-fn decode_table(reader: &mut Reader, depth: usize) -> Result<Table, DecodeError> {
-    if depth > VALUE_DEPTH_MAX {
-        return Err(reader.expected("a table nested too deeply"));
-    }
-    // The values of the keys 1 to n come first, without the keys. They are the array part of the table.
-    let mut table = Table::new();
-    let array_length = reader.count(VALUE_BYTES_MIN, "the length of an array part")?;
-    for _ in 0..array_length {
-        table.push(decode(reader, depth)?);
-    }
-
-    // All other keys follow with their values, sorted by key.
-    let pair_count = reader.count(PAIR_BYTES_MIN, "the number of other keys")?;
-    let mut previous: Option<TableKey> = None;
-    for _ in 0..pair_count {
-        let key = decode_key(reader)?;
-        if previous.as_ref().is_some_and(|previous| *previous >= key) {
-            return Err(reader.expected("table keys in order"));
-        }
-        let value = decode(reader, depth)?;
-        previous = Some(key.clone());
-        table.insert(key, value);
-    }
-
-    // Each table has only one valid encoding, so the other keys must not include 1 to n + 1. `insert` has
-    // added such a key to the array part, and the lengths are then different.
-    let has_misplaced_key =
-        table.array().len() != array_length || table.non_array_pairs().len() != pair_count;
-    if has_misplaced_key {
-        return Err(reader.expected("keys that are not of the array part"));
-    }
-    Ok(table)
-}
-
-fn decode_key(reader: &mut Reader) -> Result<TableKey, DecodeError> {
-    Ok(match reader.byte("a table key")? {
-        TAG_FALSE => TableKey::Boolean(false),
-        TAG_TRUE => TableKey::Boolean(true),
-        TAG_INTEGER => TableKey::Integer(reader.signed("an integer key")?),
-        // Reject a float key such as 2.0, whose canonical form is the integer key 2.
-        TAG_FLOAT => match TableKey::float(decode_float(reader)?) {
-            Some(key @ TableKey::Float(_)) => key,
-            _ => return Err(reader.expected("a float key that is not an integer")),
-        },
-        TAG_STRING => TableKey::String(reader.bytes("a string key")?),
-        _ => return Err(reader.expected("a table key")),
-    })
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::types::value_types::TableKey;
+    use crate::core::types::value_types::view::{TAG_FALSE, TAG_FLOAT, TAG_STRING};
 
     fn hex(value: &Value) -> String {
         let encoded = Encoded::new(value).expect("within the limits");
@@ -557,22 +424,38 @@ mod tests {
         }
     }
 
-    /// Counts the changes of one byte that pass the quick check, but not the decoder.
+    /// Copies a value key by key, so that encoding the copy does not just copy bytes.
+    fn rebuilt(value: &Value) -> Value {
+        let Value::Table(table) = value else { return value.clone() };
+        let items = (1..).map(TableKey::Integer).zip(table.array());
+        let others = table.non_array_pairs().map(|(key, value)| (key.clone(), value));
+        Value::Table(items.chain(others).map(|(key, value)| (key, rebuilt(value))).collect())
+    }
+
+    /// Counts the changes of one byte that pass the check, although the encoder would write other bytes.
     fn wrongly_accepted() -> usize {
-        let valid = b"\x06\x02\x03\x02\x04\x7f\xf0\0\0\0\0\0\0\x02\x05\x01a\x01\x05\x01b\x06\0\0";
-        assert_eq!(end_of_document(valid, 0, 0), Some(valid.len()));
-        let changes = (0..valid.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte)));
-        let changed = changes
-            .map(|(at, byte)| Bytes::from([&valid[..at], &[byte], &valid[at + 1..]].concat()));
-        changed
-            .filter(|it| {
-                Encoded::from_bytes(it.clone()).is_ok() && decode_value(it.clone()).is_err()
-            })
-            .count()
+        let plain = b"\x06\x02\x03\x02\x04\x7f\xf0\0\0\0\0\0\0\x02\x05\x01a\x01\x05\x01b\x06\0\0";
+        // The document `["a", null, {"b": []}]`, whose first item is bytes.
+        let shaped = b"\x07\x11\x06\x01\x05\x01a\x01\x03\x06\x06\0\x01\x05\x01b\x06\0\0\
+            \x03\x03\x03\x02\x02\x03\x04\x01\x03\x06\x04\x01\x05\x01b\x03\0";
+        let mut count = 0;
+        for valid in [&plain[..], shaped] {
+            assert!(Encoded::from_bytes(Bytes::copy_from_slice(valid)).is_ok());
+            for at in 0..valid.len() {
+                for byte in 0..=255 {
+                    let changed = [&valid[..at], &[byte], &valid[at + 1..]].concat();
+                    let Ok(accepted) = Encoded::from_bytes(changed.into()) else { continue };
+                    let again =
+                        Encoded::with_shape(&rebuilt(&accepted.decode()), &accepted.shape());
+                    count += usize::from(again != Ok(accepted));
+                }
+            }
+        }
+        count
     }
 
     #[test]
-    fn quick_check_accepts_only_what_decodes() {
+    fn check_accepts_only_what_the_encoder_writes() {
         assert_eq!(wrongly_accepted(), 0);
     }
 
@@ -581,6 +464,17 @@ mod tests {
     fn mutant_of_the_quick_check_is_caught() {
         crate::mutant::set(Some("quick check accepts a repeated key"));
         assert!(wrongly_accepted() > 0);
+    }
+
+    #[test]
+    fn packed_shape_is_checked_against_another_value() {
+        let list = Shape::List([(1.into(), Shape::Null)].into());
+        let packed = Encoded::with_shape(&Value::table(), &list).unwrap().packed_shape();
+        let with_key = |key: i64| Value::from(Table::from_iter([(key, true)]));
+        let packed_with_key = |key| Encoded::new(&with_key(key)).unwrap().decode();
+
+        assert_eq!(Encoded::with_shape(&packed_with_key(2), &packed).unwrap().shape(), list);
+        assert!(Encoded::with_shape(&packed_with_key(1), &packed).is_err());
     }
 
     fn nested(depth: usize) -> Value {

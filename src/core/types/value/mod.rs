@@ -9,8 +9,11 @@
 //! [`Encoded::new`] checks the limits for size and depth. A [`Shape`] keeps what JSON and other
 //! languages have beyond a value: nulls, empty lists, and bytes that look like text.
 
+#[cfg(feature = "store")]
+pub(crate) mod builder;
 #[cfg(any(feature = "lua-api", feature = "serde"))]
 mod conversion_error;
+pub(crate) mod document;
 pub mod encoding;
 #[cfg(feature = "store")]
 pub(crate) mod merge;
@@ -26,5 +29,7 @@ pub use encoding::Encoded;
 #[doc(hidden)]
 pub use merge::merge_documents;
 pub use shape::Shape;
+#[cfg(all(feature = "serde", feature = "store"))]
+pub(crate) use typed::to_storable_value;
 #[cfg(feature = "serde")]
 pub use typed::{from_value, to_value};

@@ -4,12 +4,15 @@
 //! conversions in `value` return errors.
 
 mod table;
+pub(crate) mod view;
 
 use std::fmt;
 
 use bytes::Bytes;
 
 pub use table::{Table, TableKey};
+use view::Scalar;
+pub(crate) use view::canonical_bits;
 
 /// The value of an entry.
 #[derive(Clone)]
@@ -26,20 +29,21 @@ pub enum Value {
     Table(Table),
 }
 
-/// Bits of the canonical NaN, which represents all NaNs.
-const NAN_BITS: u64 = 0x7ff8_0000_0000_0000;
-
-/// Returns the bits of a float. All NaNs have the same bits.
-#[must_use]
-pub(crate) fn canonical_bits(float: f64) -> u64 {
-    if float.is_nan() { NAN_BITS } else { float.to_bits() }
-}
-
 impl Value {
     /// Creates an empty table.
     #[must_use]
     pub fn table() -> Self {
         Self::Table(Table::new())
+    }
+
+    /// Returns the value of a scalar that lies in `encoding`. A string shares its bytes.
+    pub(crate) fn of_scalar(scalar: Scalar<'_>, encoding: &Bytes) -> Self {
+        match scalar {
+            Scalar::Boolean(boolean) => Self::Boolean(boolean),
+            Scalar::Integer(integer) => Self::Integer(integer),
+            Scalar::Float(float) => Self::Float(float),
+            Scalar::String(string) => Self::String(encoding.slice_ref(string)),
+        }
     }
 
     /// Returns the name of the type: `boolean`, `integer`, `float`, `string` or `table`.

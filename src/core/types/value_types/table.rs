@@ -2,15 +2,20 @@
 //!
 //! The array part contains the values of the keys 1 to n, and a map contains all other keys.
 //!
+//! A table from a store or a parser is *packed*: it is only its encoding, until a method looks into it.
+//! A server, an import or a copy passes such a table on, and never pays for the tree.
+//!
 //! **Invariant:** the map never contains the key n + 1. Equal tables therefore have equal parts, no
 //! matter in which order their keys were inserted.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
+use super::view::{Cursor, Scalar};
 use super::{Value, write_bytes};
 
 /// The smallest float above all `i64` numbers.
@@ -67,13 +72,23 @@ impl TableKey {
         format!("[{self:?}]")
     }
 
-    /// Returns the position of the key's type in the order of keys.
-    const fn type_rank(&self) -> u8 {
+    /// Returns the key of a scalar that lies in `encoding`. A string shares its bytes.
+    pub(crate) fn of_scalar(scalar: Scalar<'_>, encoding: &Bytes) -> Self {
+        match scalar {
+            Scalar::Boolean(boolean) => Self::Boolean(boolean),
+            Scalar::Integer(integer) => Self::Integer(integer),
+            Scalar::Float(float) => Self::Float(float),
+            Scalar::String(string) => Self::String(encoding.slice_ref(string)),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn as_scalar(&self) -> Scalar<'_> {
         match self {
-            Self::Boolean(_) => 0,
-            Self::Integer(_) => 1,
-            Self::Float(_) => 2,
-            Self::String(_) => 3,
+            Self::Boolean(boolean) => Scalar::Boolean(*boolean),
+            Self::Integer(integer) => Scalar::Integer(*integer),
+            Self::Float(float) => Scalar::Float(*float),
+            Self::String(string) => Scalar::String(string),
         }
     }
 }
@@ -85,13 +100,7 @@ fn is_lua_name(text: &str) -> bool {
 
 impl Ord for TableKey {
     fn cmp(&self, other: &Self) -> Ordering {
-        match (self, other) {
-            (Self::Boolean(a), Self::Boolean(b)) => a.cmp(b),
-            (Self::Integer(a), Self::Integer(b)) => a.cmp(b),
-            (Self::Float(a), Self::Float(b)) => a.total_cmp(b),
-            (Self::String(a), Self::String(b)) => a.cmp(b),
-            _ => self.type_rank().cmp(&other.type_rank()),
-        }
+        self.as_scalar().cmp(&other.as_scalar())
     }
 }
 
@@ -158,17 +167,93 @@ impl From<Bytes> for TableKey {
 
 /// A table of values. Reading and inserting a key takes O(1) time in the array part, and O(log n) for
 /// other keys.
+#[derive(Clone)]
+pub struct Table(Form);
+
+#[derive(Clone)]
+enum Form {
+    Unpacked(Contents),
+    Packed(Arc<Packed>),
+}
+
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Table {
+struct Contents {
     array: Vec<Value>,
     map: BTreeMap<TableKey, Value>,
+}
+
+struct Packed {
+    /// Valid encoding of the table, within the limits and without a shape.
+    encoding: Bytes,
+    contents: OnceLock<Contents>,
+}
+
+impl Contents {
+    /// Decodes a whole table. Its strings share the bytes of the encoding.
+    fn unpack(encoding: &Bytes) -> Self {
+        let mut cursor = Cursor::new(encoding);
+        assert!(cursor.enter_table(), "only a table is packed");
+        Self::read(&mut cursor, encoding)
+    }
+
+    /// Decodes the table whose tag the cursor has read.
+    fn read(cursor: &mut Cursor<'_>, encoding: &Bytes) -> Self {
+        let read_value = |cursor: &mut Cursor<'_>| match cursor.enter_table() {
+            true => Value::Table(Table(Form::Unpacked(Self::read(cursor, encoding)))),
+            false => Value::of_scalar(cursor.valid_scalar(), encoding),
+        };
+        let array = (0..cursor.valid_count()).map(|_| read_value(cursor)).collect();
+        let mut map = BTreeMap::new();
+        for _ in 0..cursor.valid_count() {
+            let key = TableKey::of_scalar(cursor.valid_scalar(), encoding);
+            map.insert(key, read_value(cursor));
+        }
+        Self { array, map }
+    }
 }
 
 impl Table {
     /// Creates an empty table.
     #[must_use]
     pub const fn new() -> Self {
-        Self { array: Vec::new(), map: BTreeMap::new() }
+        Self(Form::Unpacked(Contents { array: Vec::new(), map: BTreeMap::new() }))
+    }
+
+    /// Wraps the valid encoding of a table.
+    pub(crate) fn packed(encoding: Bytes) -> Self {
+        Self(Form::Packed(Arc::new(Packed { encoding, contents: OnceLock::new() })))
+    }
+
+    /// Returns the encoding of a packed table.
+    pub(crate) fn encoding(&self) -> Option<&Bytes> {
+        match &self.0 {
+            Form::Unpacked(_) => None,
+            Form::Packed(packed) => Some(&packed.encoding),
+        }
+    }
+
+    #[inline]
+    fn contents(&self) -> &Contents {
+        match &self.0 {
+            Form::Unpacked(contents) => contents,
+            Form::Packed(packed) => {
+                packed.contents.get_or_init(|| Contents::unpack(&packed.encoding))
+            }
+        }
+    }
+
+    /// Returns the contents for a change, which outdates the encoding of a packed table.
+    #[inline]
+    fn contents_mut(&mut self) -> &mut Contents {
+        if let Form::Packed(packed) = &mut self.0 {
+            let own_contents = Arc::get_mut(packed).and_then(|packed| packed.contents.take());
+            let contents = own_contents.unwrap_or_else(|| Contents::unpack(&packed.encoding));
+            self.0 = Form::Unpacked(contents);
+        }
+        match &mut self.0 {
+            Form::Unpacked(contents) => contents,
+            Form::Packed(_) => unreachable!("the table was unpacked above"),
+        }
     }
 
     /// Inserts a key, or replaces its value.
@@ -181,30 +266,32 @@ impl Table {
             TableKey::Float(float) => TableKey::float(float).expect("a table key cannot be NaN"),
             key => key,
         };
+        let contents = self.contents_mut();
         if let TableKey::Integer(i) = key
             && let Ok(position) = usize::try_from(i)
             && position >= 1
         {
-            match position.cmp(&(self.array.len() + 1)) {
-                Ordering::Less => self.array[position - 1] = value,
+            match position.cmp(&(contents.array.len() + 1)) {
+                Ordering::Less => contents.array[position - 1] = value,
                 Ordering::Equal => self.push(value),
                 Ordering::Greater => {
-                    self.map.insert(key, value);
+                    contents.map.insert(key, value);
                 }
             }
             return;
         }
-        self.map.insert(key, value);
+        contents.map.insert(key, value);
     }
 
     /// Appends a value under the first unused positive integer key.
     pub fn push(&mut self, value: impl Into<Value>) {
-        self.array.push(value.into());
+        let contents = self.contents_mut();
+        contents.array.push(value.into());
         // If the new item has closed a gap, move the items after the gap from the map to the array.
-        while !self.map.is_empty() {
-            let next = i64::try_from(self.array.len() + 1).expect("a table fits in memory");
-            match self.map.remove(&TableKey::Integer(next)) {
-                Some(value) => self.array.push(value),
+        while !contents.map.is_empty() {
+            let next = i64::try_from(contents.array.len() + 1).expect("a table fits in memory");
+            match contents.map.remove(&TableKey::Integer(next)) {
+                Some(value) => contents.array.push(value),
                 None => break,
             }
         }
@@ -216,28 +303,28 @@ impl Table {
         let key = key.into();
         if let TableKey::Integer(i) = key
             && let Ok(position) = usize::try_from(i)
-            && (1..=self.array.len()).contains(&position)
+            && (1..=self.contents().array.len()).contains(&position)
         {
-            return self.array.get(position - 1);
+            return self.contents().array.get(position - 1);
         }
-        self.map.get(&key)
+        self.contents().map.get(&key)
     }
 
     /// Returns the array part: the values of the consecutive keys 1 to n.
     #[must_use]
     pub fn array(&self) -> &[Value] {
-        &self.array
+        &self.contents().array
     }
 
     /// Returns all key-value pairs except those with the consecutive keys 1 to n, sorted by key.
     pub fn non_array_pairs(&self) -> impl ExactSizeIterator<Item = (&TableKey, &Value)> {
-        self.map.iter()
+        self.contents().map.iter()
     }
 
     /// Returns the number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.array.len() + self.map.len()
+        self.contents().array.len() + self.contents().map.len()
     }
 
     /// Returns true if the table has no keys.
@@ -247,15 +334,29 @@ impl Table {
     }
 }
 
+impl Default for Table {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl PartialEq for Table {
+    fn eq(&self, other: &Self) -> bool {
+        self.contents() == other.contents()
+    }
+}
+
+impl Eq for Table {}
+
 impl fmt::Debug for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("{")?;
         let mut separator = "";
-        for value in &self.array {
+        for value in &self.contents().array {
             write!(f, "{separator}{value:?}")?;
             separator = ", ";
         }
-        for (key, value) in &self.map {
+        for (key, value) in &self.contents().map {
             write!(f, "{separator}[{key:?}] = {value:?}")?;
             separator = ", ";
         }
@@ -284,6 +385,21 @@ mod tests {
         assert_eq!(forward, backward);
         assert_eq!(backward.array().len(), 5);
         assert_eq!(backward.non_array_pairs().len(), 0);
+    }
+
+    #[test]
+    fn change_of_a_packed_table_drops_its_encoding_and_spares_its_clones() {
+        // The encoding of `{true}`.
+        let original = Table::packed(Bytes::from_static(&[6, 1, 2, 0]));
+        let mut shared = original.clone();
+        let mut alone = Table::packed(original.encoding().unwrap().clone());
+        for table in [&mut shared, &mut alone] {
+            assert_eq!(table.len(), 1);
+            table.insert("a", 2);
+            assert_eq!(format!("{table:?}"), r#"{true, ["a"] = 2}"#);
+            assert!(table.encoding().is_none());
+        }
+        assert_eq!(original, Table::from_iter([(1, true)]));
     }
 
     #[test]

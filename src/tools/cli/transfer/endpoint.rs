@@ -310,7 +310,7 @@ async fn write_to_store(store: &StoreHandle, entries: &[ConvertedEntry]) -> Resu
     }
     let results = match &puts[..] {
         [Operation::Put { key, value, options }] => {
-            let put = store.put_shaped(key.as_str(), value.clone(), shapes.get(key), *options);
+            let put = store.put_shaped(key.as_str(), value.clone(), shapes.packed(key), *options);
             vec![OperationResult::Put(put.await?)]
         }
         _ => store.transact_shaped(&puts, &shapes).await?,
@@ -326,7 +326,7 @@ async fn write_to_store(store: &StoreHandle, entries: &[ConvertedEntry]) -> Resu
 
 impl Item {
     fn from_entry(entry: Entry, shapes: &Shapes) -> Self {
-        let shape = shapes.get(&entry.key).clone();
+        let shape = shapes.packed(&entry.key).clone();
         let key = Bytes::copy_from_slice(entry.key.as_str().as_bytes());
         Self { key, value: entry.value, shape, metadata: None, expires_at: entry.expires_at }
     }

@@ -6,14 +6,14 @@
 //!
 //! Equal entries have equal lines, because [`payload`] sorts the members of maps.
 
-use std::collections::BTreeMap;
 use std::io::{self, Read as _};
 
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
 use super::endpoint::Item;
-use crate::adapters::json::{self, payload};
+use crate::adapters::json::payload::{self, JsonColumn};
+use crate::adapters::json::{self, envelope};
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::{KV_VALUE_BYTES_MAX, PAYLOAD_BYTES_MAX};
@@ -46,7 +46,7 @@ pub(super) fn encode(item: &Item) -> Result<String> {
 }
 
 fn decode(line: &str) -> Result<Item> {
-    let mut members: BTreeMap<String, &RawValue> = serde_json::from_str(line).map_err(|error| {
+    let mut members = envelope::fields(line).map_err(|error| {
         let problem = error.to_string().replace(" at line 1 column ", " at column ");
         Error::invalid(format!("{problem}; {EXPECTED}"))
     })?;
@@ -64,7 +64,9 @@ fn decode(line: &str) -> Result<Item> {
         key.and_then(decode_bytes).ok_or_else(|| wrong("the key is missing or not a string"))?;
     let value = value.ok_or_else(|| wrong("the value is missing or null"))?;
     json::check_numbers(value)?;
-    let (value, shape) = payload::decode_shaped(value.as_bytes()).or_else(|error| {
+    // The shape may be over the limit, because a namespace of `KV` stores a document as text.
+    let document = payload::decode_column(value.as_bytes(), JsonColumn::Text);
+    let (value, shape) = document.or_else(|error| {
         let problem = error.message().split(" at line 1 ").next().unwrap_or_default();
         let large = decode_bytes(value).ok_or_else(|| Error::invalid(problem));
         large.map(|bytes| (Value::String(bytes), Shape::Implied))
@@ -82,9 +84,12 @@ fn decode_bytes(text: &str) -> Option<Bytes> {
     if let Ok(text) = serde_json::from_str::<String>(text) {
         return Some(text.into());
     }
-    let tagged: BTreeMap<String, String> = serde_json::from_str(text).ok()?;
-    let is_bytes = tagged.len() == 2 && tagged.get("$plimsoll")? == "bytes";
-    payload::from_hex(tagged.get("hex").filter(|_| is_bytes)?).map(Bytes::from)
+    let tagged = envelope::fields(text).ok().filter(|fields| fields.len() == 2)?;
+    let string = |name: &str| serde_json::from_str::<String>(tagged.get(name)?.get()).ok();
+    if string("$plimsoll")? != "bytes" {
+        return None;
+    }
+    payload::from_hex(&string("hex")?).map(Bytes::from)
 }
 
 /// Reader of an export in UTF-8 or UTF-16, with the line breaks of any system.

@@ -2,6 +2,8 @@
 //!
 //! `None` has no value. In a struct, map or tuple, its key is absent. Elsewhere it is an error.
 
+use std::cell::Cell;
+
 use serde::ser::{self, Serialize};
 
 use super::{NO_VALUE, item_key, too_deep_error};
@@ -13,31 +15,38 @@ type Result<T> = std::result::Result<T, ConversionError>;
 /// Result of serializing Rust data. It is `Ok(None)` for Rust's `None`, which no [`Value`] represents.
 type SerializeResult = Result<Option<Value>>;
 
+/// Least size of the encoding of all members so far, and the size at which the conversion stops.
+pub(super) struct Size {
+    pub bytes: Cell<usize>,
+    pub bytes_max: usize,
+}
+
 /// Converts a Rust type to a value.
-pub(super) fn value_of<T: Serialize + ?Sized>(value: &T) -> SerializeResult {
-    value.serialize(ValueSerializer { depth: 0 })
+pub(super) fn value_of<T: Serialize + ?Sized>(value: &T, size: &Size) -> SerializeResult {
+    value.serialize(ValueSerializer { depth: 0, size })
 }
 
 /// Serializes one value.
 #[derive(Clone, Copy)]
-struct ValueSerializer {
+struct ValueSerializer<'a> {
     /// Nesting depth of the value; 0 at the top level.
     depth: usize,
+    size: &'a Size,
 }
 
-impl ValueSerializer {
+impl<'a> ValueSerializer<'a> {
     /// Returns a builder for a table one level deeper, or an error at the depth limit.
-    fn start_table(self) -> Result<TableBuilder> {
+    fn start_table(self) -> Result<TableBuilder<'a>> {
         let depth = self.depth + 1;
         if depth > VALUE_DEPTH_MAX {
             return Err(too_deep_error());
         }
-        let inner = Self { depth };
+        let inner = Self { depth, ..self };
         Ok(TableBuilder { table: Table::new(), items: 0, pending_key: None, inner, variant: None })
     }
 
     /// Returns a builder for the fields of an enum variant. The result is `{variant = {fields}}`.
-    fn start_variant(self, variant: &'static str) -> Result<TableBuilder> {
+    fn start_variant(self, variant: &'static str) -> Result<TableBuilder<'a>> {
         let outer = self.start_table()?;
         Ok(TableBuilder { variant: Some(variant), ..outer.inner.start_table()? })
     }
@@ -53,16 +62,16 @@ fn integer(value: impl TryInto<i64> + std::fmt::Display + Copy) -> SerializeResu
     }
 }
 
-impl ser::Serializer for ValueSerializer {
+impl<'a> ser::Serializer for ValueSerializer<'a> {
     type Ok = Option<Value>;
     type Error = ConversionError;
-    type SerializeSeq = TableBuilder;
-    type SerializeTuple = TableBuilder;
-    type SerializeTupleStruct = TableBuilder;
-    type SerializeTupleVariant = TableBuilder;
-    type SerializeMap = TableBuilder;
-    type SerializeStruct = TableBuilder;
-    type SerializeStructVariant = TableBuilder;
+    type SerializeSeq = TableBuilder<'a>;
+    type SerializeTuple = TableBuilder<'a>;
+    type SerializeTupleStruct = TableBuilder<'a>;
+    type SerializeTupleVariant = TableBuilder<'a>;
+    type SerializeMap = TableBuilder<'a>;
+    type SerializeStruct = TableBuilder<'a>;
+    type SerializeStructVariant = TableBuilder<'a>;
 
     fn serialize_bool(self, value: bool) -> SerializeResult {
         Ok(Some(value.into()))
@@ -177,15 +186,15 @@ impl ser::Serializer for ValueSerializer {
         if has_content { builder.finish() } else { self.serialize_str(variant) }
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<TableBuilder> {
+    fn serialize_seq(self, _: Option<usize>) -> Result<TableBuilder<'a>> {
         self.start_table()
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<TableBuilder> {
+    fn serialize_tuple(self, _: usize) -> Result<TableBuilder<'a>> {
         self.start_table()
     }
 
-    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<TableBuilder> {
+    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<TableBuilder<'a>> {
         self.start_table()
     }
 
@@ -195,15 +204,15 @@ impl ser::Serializer for ValueSerializer {
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<TableBuilder> {
+    ) -> Result<TableBuilder<'a>> {
         self.start_variant(variant)
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Result<TableBuilder> {
+    fn serialize_map(self, _: Option<usize>) -> Result<TableBuilder<'a>> {
         self.start_table()
     }
 
-    fn serialize_struct(self, _: &'static str, _: usize) -> Result<TableBuilder> {
+    fn serialize_struct(self, _: &'static str, _: usize) -> Result<TableBuilder<'a>> {
         self.start_table()
     }
 
@@ -213,25 +222,25 @@ impl ser::Serializer for ValueSerializer {
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<TableBuilder> {
+    ) -> Result<TableBuilder<'a>> {
         self.start_variant(variant)
     }
 }
 
 /// Collects the content of a table.
-struct TableBuilder {
+struct TableBuilder<'a> {
     table: Table,
     /// Number of list or tuple items so far, including skipped `None` items.
     items: usize,
     /// Map key that waits for its value. Serde passes keys and values in separate calls.
     pending_key: Option<TableKey>,
     /// Serializer for the values of the table.
-    inner: ValueSerializer,
+    inner: ValueSerializer<'a>,
     /// Name of the enum variant, if the builder collects the fields of a variant.
     variant: Option<&'static str>,
 }
 
-impl TableBuilder {
+impl TableBuilder<'_> {
     /// Serializes the value for a table key, and adds the key to any error.
     fn value_at<T: Serialize + ?Sized>(&self, key: &TableKey, value: &T) -> SerializeResult {
         value.serialize(self.inner).map_err(|error| self.add_variant(error.at(key)))
@@ -239,9 +248,21 @@ impl TableBuilder {
 
     /// Inserts a key with its value. A Rust `None` inserts nothing.
     fn field<T: Serialize + ?Sized>(&mut self, key: TableKey, value: &T) -> Result<()> {
-        if let Some(value) = self.value_at(&key, value)? {
-            self.table.insert(key, value);
+        let Some(value) = self.value_at(&key, value)? else { return Ok(()) };
+
+        // The members of an inner table have counted themselves. A position takes no room.
+        let key_bytes = if let TableKey::String(name) = &key { 2 + name.len() } else { 0 };
+        let value_bytes = match &value {
+            Value::Table(_) => 3,
+            Value::String(string) => 2 + string.len(),
+            Value::Boolean(_) | Value::Integer(_) | Value::Float(_) => 1,
+        };
+        let size = self.inner.size;
+        size.bytes.set(size.bytes.get() + key_bytes + value_bytes);
+        if size.bytes.get() > size.bytes_max {
+            return Err(ConversionError::new("the value is too large"));
         }
+        self.table.insert(key, value);
         Ok(())
     }
 
@@ -268,7 +289,7 @@ impl TableBuilder {
     }
 }
 
-impl ser::SerializeTuple for TableBuilder {
+impl ser::SerializeTuple for TableBuilder<'_> {
     type Ok = Option<Value>;
     type Error = ConversionError;
 
@@ -281,7 +302,7 @@ impl ser::SerializeTuple for TableBuilder {
     }
 }
 
-impl ser::SerializeTupleStruct for TableBuilder {
+impl ser::SerializeTupleStruct for TableBuilder<'_> {
     type Ok = Option<Value>;
     type Error = ConversionError;
 
@@ -294,7 +315,7 @@ impl ser::SerializeTupleStruct for TableBuilder {
     }
 }
 
-impl ser::SerializeTupleVariant for TableBuilder {
+impl ser::SerializeTupleVariant for TableBuilder<'_> {
     type Ok = Option<Value>;
     type Error = ConversionError;
 
@@ -307,7 +328,7 @@ impl ser::SerializeTupleVariant for TableBuilder {
     }
 }
 
-impl ser::SerializeStruct for TableBuilder {
+impl ser::SerializeStruct for TableBuilder<'_> {
     type Ok = Option<Value>;
     type Error = ConversionError;
 
@@ -324,7 +345,7 @@ impl ser::SerializeStruct for TableBuilder {
     }
 }
 
-impl ser::SerializeStructVariant for TableBuilder {
+impl ser::SerializeStructVariant for TableBuilder<'_> {
     type Ok = Option<Value>;
     type Error = ConversionError;
 
@@ -341,7 +362,7 @@ impl ser::SerializeStructVariant for TableBuilder {
     }
 }
 
-impl ser::SerializeSeq for TableBuilder {
+impl ser::SerializeSeq for TableBuilder<'_> {
     type Ok = Option<Value>;
     type Error = ConversionError;
 
@@ -359,12 +380,12 @@ impl ser::SerializeSeq for TableBuilder {
     }
 }
 
-impl ser::SerializeMap for TableBuilder {
+impl ser::SerializeMap for TableBuilder<'_> {
     type Ok = Option<Value>;
     type Error = ConversionError;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<()> {
-        let key = to_key(value_of(value)?)?;
+        let key = to_key(value_of(value, self.inner.size)?)?;
         if self.table.get(key.clone()).is_some() {
             return Err(ConversionError::new("the key occurs twice").at(&key));
         }

@@ -11,11 +11,13 @@ mod from;
 mod impls;
 mod into;
 
+use std::cell::Cell;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use super::ConversionError;
+use super::encoding::too_large;
 use crate::core::types::error::Result;
 use crate::core::types::limits::VALUE_DEPTH_MAX;
 use crate::core::types::value_types::{TableKey, Value};
@@ -66,7 +68,22 @@ const NO_VALUE: &str = "None is not a value; omit the key instead";
 /// duplicate key, more than [`VALUE_DEPTH_MAX`] nested tables, or an error of the type itself. The
 /// message contains the path, such as `value.user.items[3]`. The first item has the number 1.
 pub fn to_value<T: Serialize + ?Sized>(data: &T) -> Result<Value> {
-    let value = into::value_of(data).map_err(|error| error.into_error("value"))?;
+    to_value_within(data, usize::MAX)
+}
+
+/// Converts like [`to_value`] for a write, and stops as soon as the value is too large for a store.
+#[cfg(feature = "store")]
+pub(crate) fn to_storable_value<T: Serialize + ?Sized>(data: &T) -> Result<Value> {
+    to_value_within(data, crate::core::types::limits::VALUE_BYTES_MAX)
+}
+
+fn to_value_within<T: Serialize + ?Sized>(data: &T, bytes_max: usize) -> Result<Value> {
+    let size = into::Size { bytes: Cell::new(0), bytes_max };
+    let converted = into::value_of(data, &size);
+    if size.bytes.get() > bytes_max {
+        return Err(too_large(size.bytes.get()));
+    }
+    let value = converted.map_err(|error| error.into_error("value"))?;
     value.ok_or_else(|| ConversionError::new(NO_VALUE).into_error("value"))
 }
 
