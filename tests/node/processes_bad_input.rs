@@ -136,7 +136,7 @@ fn process_with_few_file_handles_rejects_excess_connections() {
     crate::support::program::require_open_files(4_096);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let mut processes = Processes::made();
-    processes.files_max = Some(FILES_MAX);
+    processes.ulimit = Some(format!("-n {FILES_MAX}"));
     processes.snapshot_often();
     processes.run_all();
     processes.serves();

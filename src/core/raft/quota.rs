@@ -1,12 +1,13 @@
 //! The *quota*: how much data a node admits, so that it can still delete, restart and save snapshots.
 //!
-//! The driver reports how much memory and disk the node has. Three rules follow from that:
+//! The driver reports how much memory and disk the node has. Four rules follow from that:
 //! 1. Beyond the quota, the leader rejects a write that adds data, before it proposes it. The state
 //!    machine knows no quota, so members may have different ones, and data above it still opens.
 //!    The write waits instead if the removal of expired entries may make room for it.
 //! 2. A snapshot is due before the log takes the room that the snapshot needs, and when it would
 //!    free most of the folder.
 //! 3. While that snapshot is being saved, writes wait rather than let the log outgrow the disk or the memory.
+//! 4. Writes also wait while the uncommitted entries take their part of the memory.
 //!
 //! The CRDT replicas share the memory. Each side may use what the other leaves, and always a small
 //! part of the reserve, so that neither shuts the other out. `src/core/gossip/quota.rs` admits their puts.
@@ -16,7 +17,9 @@ use std::collections::VecDeque;
 use super::message::ForwardRejection;
 use super::request::FULL;
 use crate::core::storage::DiskSpace;
-use crate::core::types::limits::{HISTORY_BYTES_MAX, limit};
+use crate::core::types::limits::{
+    HISTORY_BYTES_MAX, RAFT_MESSAGE_BYTES_MAX, RAFT_UNCOMMITTED_BYTES_MAX, limit,
+};
 
 /// Most memory that is set aside for the program, the log and the recent changes, in bytes.
 const MEMORY_RESERVE_BYTES: u64 = 512 << 20;
@@ -164,6 +167,15 @@ impl Quota {
         while let Some((_, bytes)) = self.proposals.pop_front_if(|it| it.0 <= up_to_index) {
             self.proposed_bytes -= bytes;
         }
+    }
+
+    /// Returns the size of the uncommitted entries from which a leader lets writes wait, in bytes.
+    ///
+    /// On their way to the disk and to the followers, entries are copied several times.
+    pub(super) fn uncommitted_bytes_max(&self) -> u64 {
+        // raft-rs requires room for a whole message.
+        let of_memory = |bytes: u64| (bytes / 64).max(RAFT_MESSAGE_BYTES_MAX);
+        self.memory_bytes.map_or(u64::MAX, of_memory).min(limit!(RAFT_UNCOMMITTED_BYTES_MAX))
     }
 
     /// Returns the size of the log that a start can hold in memory, in bytes.

@@ -21,6 +21,8 @@ mod positions;
 mod reports;
 mod request_ids;
 mod retries;
+#[cfg(target_os = "linux")]
+mod small_node;
 
 use std::net::SocketAddr;
 

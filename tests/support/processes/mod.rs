@@ -60,8 +60,8 @@ pub struct Processes {
     links: Option<Linked>,
     /// Node whose data is on a small file system of its own, if any.
     small_disk: Option<(usize, SmallDisk)>,
-    /// Largest number of open files per node. None means the limit of the test process.
-    pub files_max: Option<u32>,
+    /// Arguments of `ulimit` for each node, such as `-n 64`. None means the limits of the test process.
+    pub ulimit: Option<String>,
     /// Additional command-line arguments of each node.
     pub arguments: &'static [&'static str],
     /// Program that the next nodes and commands run.
@@ -105,7 +105,7 @@ impl Processes {
             running,
             links: None,
             small_disk: None,
-            files_max: None,
+            ulimit: None,
             arguments: &[],
             program: PLIMSOLL.to_owned(),
         };
@@ -202,11 +202,12 @@ impl Processes {
             .open(self.folder.path().join(format!("n{node}.log")))
             .unwrap();
         let program = self.program.as_str();
-        let mut command = match (&self.small_disk, self.files_max) {
+        let mut command = match (&self.small_disk, &self.ulimit) {
             (Some((place, disk)), _) if *place == node => disk.command(program),
             (_, None) => command(program, &self.folder, &[]),
-            (_, Some(files_max)) => {
-                let script = format!("ulimit -n {files_max} && exec \"$0\" \"$@\"");
+            (_, Some(limit)) => {
+                // Each thread takes memory, and their number would depend on the machine.
+                let script = format!("ulimit {limit} && TOKIO_WORKER_THREADS=2 exec \"$0\" \"$@\"");
                 command("sh", &self.folder, &["-c", &script, program])
             }
         };

@@ -206,7 +206,7 @@ impl Node {
         }
 
         let log = Log::recover(&snapshot, recovered.hard_state, recovered.entries);
-        let config = raft_config(identity.id, &options, snapshot.index);
+        let config = raft_config(identity.id, &options, &quota, snapshot.index);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raw_node = RawNode::new(&config, log, &logger).map_err(StartError::new)?;
         let mut node = Self {

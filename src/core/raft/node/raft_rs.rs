@@ -10,12 +10,16 @@ use super::Node;
 use crate::core::raft::RaftId;
 use crate::core::raft::clock::Voters;
 use crate::core::raft::options::Options;
-use crate::core::types::limits::{
-    RAFT_INFLIGHT_MESSAGES_MAX, RAFT_MESSAGE_BYTES_MAX, RAFT_UNCOMMITTED_BYTES_MAX, limit,
-};
+use crate::core::raft::quota::Quota;
+use crate::core::types::limits::{RAFT_INFLIGHT_MESSAGES_MAX, RAFT_MESSAGE_BYTES_MAX, limit};
 
 /// Converts the options of a node to the settings of raft-rs.
-pub(super) fn raft_config(id: RaftId, options: &Options, applied_index: u64) -> Config {
+pub(super) fn raft_config(
+    id: RaftId,
+    options: &Options,
+    quota: &Quota,
+    applied_index: u64,
+) -> Config {
     Config {
         id: id.0,
         election_tick: options.election_ticks,
@@ -34,7 +38,7 @@ pub(super) fn raft_config(id: RaftId, options: &Options, applied_index: u64) -> 
         // With batching, raft-rs could put non-consecutive entries into one append message.
         batch_append: false,
         priority: options.priority,
-        max_uncommitted_size: limit!(RAFT_UNCOMMITTED_BYTES_MAX),
+        max_uncommitted_size: quota.uncommitted_bytes_max(),
         ..Config::default()
     }
 }
