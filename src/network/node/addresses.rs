@@ -5,6 +5,7 @@
 //! that a peer which has moved or is not a member still gets responses.
 
 use std::collections::BTreeMap;
+use std::sync::Weak;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -12,7 +13,7 @@ use tokio::time::Instant;
 use crate::core::raft::{Member, RaftId};
 use crate::core::types::limits::exceeds;
 
-/// Number of announcements above which a node forgets those of peers that are not members.
+/// Number of announcements above which a node forgets those of peers that are neither members nor connected.
 const ANNOUNCEMENTS_MAX: usize = 256;
 
 pub(super) struct PeerAddresses {
@@ -26,6 +27,8 @@ struct Announcement {
     /// The member list's address for the peer when it connected. None if it was not a member.
     listed_at_connect: Option<String>,
     heard_at: Instant,
+    /// The peer's connections to this node. Each is alive while its task runs.
+    connections: Vec<Weak<()>>,
 }
 
 impl PeerAddresses {
@@ -37,6 +40,7 @@ impl PeerAddresses {
         &mut self,
         id: RaftId,
         address: String,
+        connection: Weak<()>,
         members: &BTreeMap<RaftId, Member>,
     ) {
         // A peer that accepts no connections announces an empty address.
@@ -44,16 +48,24 @@ impl PeerAddresses {
             return;
         }
         let listed_at_connect = members.get(&id).map(|member| member.address.clone());
-        let announcement = Announcement { address, listed_at_connect, heard_at: Instant::now() };
-        self.announcements.insert(id, announcement);
+        let earlier = self.announcements.remove(&id);
+        let mut connections = earlier.map(|earlier| earlier.connections).unwrap_or_default();
+        connections.retain(is_open);
+        connections.push(connection);
+        let heard_at = Instant::now();
+        self.announcements
+            .insert(id, Announcement { address, listed_at_connect, heard_at, connections });
 
-        // A member may keep its connection for good, and then never announces its address again.
-        if exceeds!(self.announcements.len(), ANNOUNCEMENTS_MAX) {
-            let strangers =
-                self.announcements.iter().filter(|(it, _)| **it != id && !members.contains_key(it));
-            if let Some((&evicted, _)) = strangers.min_by_key(|(_, it)| it.heard_at) {
-                self.announcements.remove(&evicted);
-            }
+        // A peer announces its address only when it connects, and may keep its connection for good. A node
+        // with a new disk has no member list, so even its leader is a stranger to it.
+        while exceeds!(self.announcements.len(), ANNOUNCEMENTS_MAX) {
+            let departed_strangers = self.announcements.iter().filter(|(peer, announcement)| {
+                !members.contains_key(peer) && !announcement.connections.iter().any(is_open)
+            });
+            let longest_silent = departed_strangers.min_by_key(|(_, stranger)| stranger.heard_at);
+            // The limit on connections bounds the others.
+            let Some((&evicted, _)) = longest_silent else { return };
+            self.announcements.remove(&evicted);
         }
     }
 
@@ -75,8 +87,14 @@ impl PeerAddresses {
     }
 }
 
+fn is_open(connection: &Weak<()>) -> bool {
+    connection.strong_count() > 0
+}
+
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_secs(2);
@@ -89,7 +107,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn changed_member_list_wins_only_while_the_peer_is_silent() {
         let mut addresses = PeerAddresses::new(TIMEOUT);
-        addresses.handle_connected(LEADER, "third".into(), &leader_at("first"));
+        addresses.handle_connected(LEADER, "third".into(), Weak::new(), &leader_at("first"));
         tokio::time::advance(TIMEOUT).await;
         assert_eq!(addresses.newest(LEADER, Some("first")).unwrap(), "third");
         assert_eq!(addresses.newest(LEADER, Some("second")).unwrap(), "second");
@@ -100,11 +118,30 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn strangers_do_not_displace_a_peer_that_has_become_a_member() {
         let mut addresses = PeerAddresses::new(TIMEOUT);
-        addresses.handle_connected(LEADER, "new".into(), &BTreeMap::new());
+        addresses.handle_connected(LEADER, "new".into(), Weak::new(), &BTreeMap::new());
         for id in (2..).take(2 * ANNOUNCEMENTS_MAX) {
-            addresses.handle_connected(RaftId(id), "other".into(), &leader_at("old"));
+            addresses.handle_connected(RaftId(id), "other".into(), Weak::new(), &leader_at("old"));
         }
         assert_eq!(addresses.newest(LEADER, Some("old")).unwrap(), "new");
         assert_eq!(addresses.announcements.len(), ANNOUNCEMENTS_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn node_without_a_member_list_keeps_an_address_while_its_peer_is_connected() {
+        let mut addresses = PeerAddresses::new(TIMEOUT);
+        let no_members = BTreeMap::new();
+        let open = Arc::new(());
+        addresses.handle_connected(LEADER, "first".into(), Arc::downgrade(&open), &no_members);
+        // The leader's second connection has ended already.
+        addresses.handle_connected(LEADER, "first".into(), Weak::new(), &no_members);
+        tokio::time::advance(TIMEOUT).await;
+        for id in (2..).take(2 * ANNOUNCEMENTS_MAX) {
+            addresses.handle_connected(RaftId(id), "other".into(), Weak::new(), &no_members);
+        }
+        assert_eq!(addresses.newest(LEADER, None).unwrap(), "first");
+
+        drop(open);
+        addresses.handle_connected(RaftId(9_999), "other".into(), Weak::new(), &no_members);
+        assert_eq!(addresses.newest(LEADER, None), None);
     }
 }

@@ -31,6 +31,8 @@ pub(super) enum Input {
         id: RaftId,
         address: String,
         format: u8,
+        /// Alive while the connection is open.
+        connection: std::sync::Weak<()>,
     },
     /// A node of an older release was refused. Contains its advertised address.
     RefusedOlderNode(String),

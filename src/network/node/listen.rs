@@ -221,8 +221,11 @@ impl Acceptor {
         }
 
         // Notify our Raft task that this peer has connected, and pass on the peer's address.
+        let open = Arc::new(());
         if let Some(id) = peer.id {
-            let connected = Input::Connected { id, address: peer.address.clone(), format };
+            let connection = Arc::downgrade(&open);
+            let connected =
+                Input::Connected { id, address: peer.address.clone(), format, connection };
             if self.node.inbox.send(connected).await.is_err() {
                 return;
             }

@@ -142,10 +142,15 @@ impl Driver {
         match input {
             // Nodes find each other by exchanging hello messages.
             Input::Hello(hello) => bootstrap.handle_hello(hello, self.now()),
-            Input::Connected { id, address: announced_address, format } => {
+            Input::Connected { id, address: announced_address, format, connection } => {
                 self.known_formats.insert(id, format);
                 // Without a cluster, there is no member list in which to look up the peer.
-                self.links.addresses.handle_connected(id, announced_address, &[].into());
+                self.links.addresses.handle_connected(
+                    id,
+                    announced_address,
+                    connection,
+                    &[].into(),
+                );
             }
             Input::Status(response_sender) => {
                 let progress = bootstrap.status(self.now());

@@ -444,9 +444,10 @@ impl RunningMember {
                 Input::Hello(hello) => self.handle_hello(hello, now),
                 Input::JoinRequest(request) => self.handle_join_request(request, now),
                 Input::JoinRejected(reason) => self.handle_join_rejection(reason, now),
-                Input::Connected { id, address, format } => {
+                Input::Connected { id, address, format, connection } => {
                     self.node.handle_known_format(id, format);
-                    self.driver.links.addresses.handle_connected(id, address, self.node.members());
+                    let addresses = &mut self.driver.links.addresses;
+                    addresses.handle_connected(id, address, connection, self.node.members());
                 }
                 // The older node reads nothing from its own connection. It rejects ours, and then
                 // logs that the versions differ.
