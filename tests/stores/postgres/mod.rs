@@ -29,6 +29,7 @@ mod habits;
 #[path = "../sqlite/listing.rs"]
 mod listing;
 mod pooler;
+mod scale;
 mod sockets;
 mod standby;
 mod table;

@@ -24,6 +24,7 @@ pub(super) struct TableInfo {
     pub(super) payload_type: PayloadType,
     /// True if commits to the table survive a crash of the server.
     pub(super) is_durable: bool,
+    pub(super) indexes: Indexes,
     pub(super) clock: SqlClock,
     key_limit: KeyLimit,
 }
@@ -45,7 +46,8 @@ impl TableInfo {
             return Err(Error::internal("a payload column of no type that holds payloads"));
         };
         Ok(Self {
-            statements: Statements::new(&names, payload_type, versions),
+            statements: Statements::new(&names, payload_type, versions, &definition.indexes),
+            indexes: definition.indexes.clone(),
             payload_type,
             is_durable: definition.is_durable,
             clock: options.clock.clone(),
@@ -75,6 +77,18 @@ pub(super) struct TableDefinition {
     pub(super) payload_type: Option<PayloadType>,
     /// True if commits to the table survive a crash of the server.
     pub(super) is_durable: bool,
+    pub(super) indexes: Indexes,
+}
+
+/// Indexes that pages and cleanups can walk.
+#[derive(Clone, Debug)]
+pub(super) struct Indexes {
+    /// Bytewise collation of an index of the keys, or "C" if there is no such index.
+    ///
+    /// A statement can only use an index whose collation it names, even if another one sorts alike.
+    pub(super) key_collation: String,
+    /// True if an index starts with the deadlines.
+    pub(super) has_deadlines: bool,
 }
 
 /// Returns the definition of a table, or None if the table does not exist.
@@ -126,7 +140,22 @@ pub(super) async fn describe(
         key_collation,
         folds_case: false,
     };
-    Ok(Some(TableDefinition { table, payload_type, is_durable }))
+    let indexes = ordered_indexes(pool, id, names).await?;
+    Ok(Some(TableDefinition { table, payload_type, is_durable, indexes }))
+}
+
+async fn ordered_indexes(pool: &Arc<Pool>, table_id: u32, names: &TableNames) -> Result<Indexes> {
+    let answer = run_query(pool, &Query::read(ORDERED_INDEXES, vec![Box::new(table_id)])).await?;
+    let mut key_collation = None;
+    let mut has_deadlines = false;
+    for index in &answer.rows {
+        let first_column: &str = column(index, 0)?;
+        if first_column == names.key.as_str() {
+            key_collation = key_collation.or(column(index, 1)?);
+        }
+        has_deadlines |= first_column == names.expire.as_str();
+    }
+    Ok(Indexes { key_collation: key_collation.unwrap_or_else(|| "C".to_owned()), has_deadlines })
 }
 
 fn check_server(version: i32, encoding: &str) -> Result<()> {
@@ -230,6 +259,26 @@ LEFT JOIN pg_catalog.pg_collation AS c ON c.oid = i.indcollation[0] \
 WHERE i.indrelid = CAST($1 AS oid) AND a.attname = CAST($2 AS text) \
     AND i.indisunique AND i.indisvalid AND i.indimmediate AND i.indpred IS NULL \
     AND i.indnkeyatts = 1";
+
+/// SQL that lists the B-tree indexes of a table, partial ones last. Parameter: table id.
+///
+/// Columns: name of the first column, and its collation if that is a built-in one that compares bytes.
+/// The database's row is read as JSON, because it lacks `datlocprovider` before version 15.
+const ORDERED_INDEXES: &str = "\
+SELECT CAST(a.attname AS text), \
+    CASE WHEN c.collname IN ('C', 'POSIX', 'ucs_basic') \
+        OR c.collname = 'default' AND d.datcollate IN ('C', 'POSIX') \
+            AND coalesce(to_jsonb(d) ->> 'datlocprovider', 'c') = 'c' \
+        THEN CAST(c.collname AS text) END \
+FROM pg_catalog.pg_index AS i \
+JOIN pg_catalog.pg_attribute AS a ON a.attrelid = i.indrelid AND a.attnum = i.indkey[0] \
+JOIN pg_catalog.pg_opclass AS class ON class.oid = i.indclass[0] AND class.opcdefault \
+JOIN pg_catalog.pg_am AS method ON method.oid = class.opcmethod AND method.amname = 'btree' \
+JOIN pg_catalog.pg_database AS d ON d.datname = current_database() \
+LEFT JOIN pg_catalog.pg_collation AS c \
+    ON c.oid = i.indcollation[0] AND c.collnamespace = CAST('pg_catalog' AS regnamespace) \
+WHERE i.indrelid = CAST($1 AS oid) AND i.indisvalid \
+ORDER BY i.indpred IS NOT NULL, i.indexrelid";
 
 /// Oldest server version whose catalog has all the columns that these queries read.
 const VERSION_MIN: i32 = 12 * VERSION_UNIT;

@@ -451,7 +451,8 @@ fn current(info: &RwLock<Arc<TableInfo>>) -> Arc<TableInfo> {
 ///
 /// Ignores errors, because no caller waits for the result. The next cleanup tries again.
 async fn delete_expired_batch(pool: &Arc<Pool>, table: &TableInfo) -> bool {
-    let delete = Query::script(statements::delete_expired(&table.names, &table.clock));
+    let delete =
+        Query::script(statements::delete_expired(&table.names, &table.indexes, &table.clock));
     run_query(pool, &delete).await.is_ok_and(|answer| answer.affected == REMOVALS_MAX as u64)
 }
 

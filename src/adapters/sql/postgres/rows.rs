@@ -10,7 +10,7 @@ use super::access::{Parameter, Query};
 use super::connection::{column, to_deadline};
 use super::describe::TableInfo;
 use super::scan::Scan;
-use super::statements::{PAGE_PAYLOADS_BYTES_MAX, PayloadType};
+use super::statements::{PAGE_PAYLOADS_BYTES_MAX, PayloadType, end_of};
 use crate::adapters::sql::payload::{self, JsonColumn};
 use crate::adapters::sql::range::KeyRange;
 use crate::adapters::sql::row;
@@ -46,7 +46,7 @@ pub(super) fn list(
     // PostgreSQL does not know the caller's rights. A `Scan` filters the keys before it reads the rows.
     if rights.are_restricted() {
         return Query::scan(Scan {
-            list_keys_sql: table.statements.list_keys.for_range(range),
+            list_keys_sql: Arc::clone(&table.statements.list_keys),
             read_entries_sql: Arc::clone(&table.statements.entries_by_keys[variant]),
             clock: table.clock.at(time),
             range: range.clone(),
@@ -56,16 +56,14 @@ pub(super) fn list(
     }
     let rows_max = i64::try_from(rows_max).expect("at most PAGE_ITEMS_MAX and one");
     let bytes_max = i64::try_from(PAGE_PAYLOADS_BYTES_MAX).expect("small");
-    let mut parameters: Vec<Parameter> = vec![
+    let parameters: Vec<Parameter> = vec![
         Box::new(table.clock.at(time)),
         Box::new(range.included_start()),
         Box::new(rows_max),
         Box::new(bytes_max),
+        Box::new(end_of(range)),
     ];
-    if let Some(end) = &range.end {
-        parameters.push(Box::new(end.clone()));
-    }
-    Query::read(table.statements.list_entries[variant].for_range(range), parameters)
+    Query::read(Arc::clone(&table.statements.list_entries[variant]), parameters)
 }
 
 /// Builds a page from the rows of a listing.

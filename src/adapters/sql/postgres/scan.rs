@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::connection::{Answer, Connection, column};
 use super::failure::Failure;
-use super::statements::{PAGE_PAYLOADS_BYTES_MAX, select_now};
+use super::statements::{PAGE_PAYLOADS_BYTES_MAX, end_of, select_now};
 use crate::adapters::sql::SqlClock;
 use crate::adapters::sql::range::{KeyRange, text_after};
 use crate::core::policy::Rights;
@@ -59,14 +59,10 @@ impl Scan {
         let batch_max = i64::try_from(BATCH_KEYS).expect("small");
         let mut readable = Vec::new();
         let mut start = self.range.included_start();
+        let end = end_of(&self.range);
         loop {
-            // The statement for a range with an end has one more parameter.
-            let batch = match &self.range.end {
-                Some(end) => {
-                    connection.query(&self.list_keys_sql, &[&now, &start, &batch_max, end]).await?
-                }
-                None => connection.query(&self.list_keys_sql, &[&now, &start, &batch_max]).await?,
-            };
+            let batch =
+                connection.query(&self.list_keys_sql, &[&now, &start, &batch_max, &end]).await?;
             for row in &batch.rows {
                 let key: &str = column(row, 0)?;
                 if self.rights.may_read(key) {

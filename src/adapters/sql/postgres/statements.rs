@@ -7,12 +7,17 @@
 //!
 //! To find a single key, statements use the collation of the column, so that they can use its index. This
 //! is safe because `describe` rejects collations that treat different keys as equal. To sort keys,
-//! statements name the bytewise collation explicitly.
+//! statements name a bytewise collation explicitly: that of an index, if the table has one.
+//!
+//! A page or a cleanup must walk an index and stop at its limit. If the planner expects few rows, it reads
+//! and sorts the whole range instead, and its statistics are often missing or old. So these statements
+//! leave it nothing to estimate: their bounds are subqueries, and they use [`filter`] and [`first_rows`].
 //!
 //! Every parameter has a cast, so that its type does not depend on the table.
 
 use std::sync::Arc;
 
+use super::describe::Indexes;
 use crate::adapters::sql::SqlClock;
 use crate::adapters::sql::range::KeyRange;
 use crate::adapters::sql::schema::TableNames;
@@ -57,40 +62,16 @@ pub(super) struct Statements {
     pub(super) delete: Arc<str>,
     /// SQL that lists the entries of a range in key order.
     ///
-    /// Parameters: current time, start, maximum number of rows, maximum payload bytes, end.
+    /// Parameters: current time, start, maximum number of rows, maximum payload bytes, [`end_of`] the range.
     /// Columns: key, those of `entry`, and the number of rows found before the limit on bytes was applied.
     /// The second variant returns `true` in place of each payload, as does that of `entries_by_keys`.
-    pub(super) list_entries: [RangeStatement; 2],
+    pub(super) list_entries: [Arc<str>; 2],
     /// SQL that lists the keys of a range in order.
     /// Parameters: current time, start, maximum number of rows, end.
-    pub(super) list_keys: RangeStatement,
+    pub(super) list_keys: Arc<str>,
     /// SQL that reads the entries of given keys, with the same columns as `list_entries`.
     /// Parameters: current time, array of keys, maximum number of rows, maximum payload bytes.
     pub(super) entries_by_keys: [Arc<str>; 2],
-}
-
-/// SQL of a statement over a key range, in one variant with an end parameter and one without.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct RangeStatement {
-    without_end: Arc<str>,
-    with_end: Arc<str>,
-}
-
-impl RangeStatement {
-    /// Builds both variants. `select` turns a condition on the key into a statement.
-    fn new(names: &TableNames, end_parameter: &str, select: impl Fn(&str) -> String) -> Self {
-        let key = &names.key;
-        let from_start = format!("{key} {BYTEWISE} >= CAST($2 AS text)");
-        let before_end = format!("{key} {BYTEWISE} < CAST({end_parameter} AS text)");
-        Self {
-            without_end: select(&from_start).into(),
-            with_end: select(&format!("{from_start} AND {before_end}")).into(),
-        }
-    }
-
-    pub(super) fn for_range(&self, range: &KeyRange) -> Arc<str> {
-        Arc::clone(if range.end.is_some() { &self.with_end } else { &self.without_end })
-    }
 }
 
 impl Statements {
@@ -98,6 +79,7 @@ impl Statements {
         names: &TableNames,
         payload_type: PayloadType,
         versions: Option<&Versions>,
+        indexes: &Indexes,
     ) -> Self {
         let TableNames { table, key, payload, expire } = names;
         let version = version_columns(versions);
@@ -129,9 +111,19 @@ impl Statements {
         } else {
             "CAST('true' AS text)"
         };
-        let entries_where = [read_payload.as_str(), omitted]
-            .map(|payload| |condition: &str| select_entries(names, payload, &version, condition));
-        let keys_where = |condition: &str| select_keys(names, condition);
+        let bytewise = format!("COLLATE \"{}\"", indexes.key_collation);
+        let in_range = |end: &str| {
+            format!(
+                "{key} {bytewise} >= (SELECT CAST($2 AS text)) \
+                 AND {key} {bytewise} < (SELECT CAST({end} AS text))"
+            )
+        };
+        let among_keys = format!("{key} = ANY (ARRAY(SELECT unnest(CAST($2 AS text[]))))");
+        let entries_where = |condition: &str| {
+            [read_payload.as_str(), omitted].map(|payload| {
+                select_entries(names, payload, &version, condition, &bytewise).into()
+            })
+        };
         Self {
             entry: format!("SELECT {payload_if_small}, {size}, {expire}, {version} {live_row}")
                 .into(),
@@ -140,10 +132,15 @@ impl Statements {
                 .into(),
             upsert_ttl: format!("{} RETURNING {expire}, {SHOW_WARNINGS}", upsert(&deadline)).into(),
             delete: format!("DELETE {live_row} RETURNING {SHOW_WARNINGS}").into(),
-            list_entries: entries_where.map(|select| RangeStatement::new(names, "$5", select)),
-            list_keys: RangeStatement::new(names, "$4", keys_where),
-            entries_by_keys: entries_where
-                .map(|select| select(&format!("{key} = ANY (CAST($2 AS text[]))")).into()),
+            list_entries: entries_where(&in_range("$5")),
+            list_keys: select_page(
+                names,
+                &format!("CAST({key} AS text)"),
+                &in_range("$4"),
+                &bytewise,
+            )
+            .into(),
+            entries_by_keys: entries_where(&among_keys),
         }
     }
 }
@@ -153,33 +150,58 @@ impl Statements {
 /// It has no parameters, so that the server never waits for the client with these rows locked.
 pub(super) fn delete_expired(
     TableNames { table, key, expire, .. }: &TableNames,
+    indexes: &Indexes,
     clock: &SqlClock,
 ) -> String {
-    let is_expired = format!("{expire} <= (SELECT {})", now_ms(&bigint(clock.time_override_ms())));
+    let now = format!("(SELECT {})", now_ms(&bigint(clock.time_override_ms())));
+    // The order makes the planner walk the index. Without an index, each batch would sort all expired rows.
+    let order = if indexes.has_deadlines { format!("ORDER BY {expire}") } else { String::new() };
+    let expired = format!(
+        "SELECT {key} FROM {table} WHERE {expire} BETWEEN (SELECT {}) AND {now} \
+         AND {key} IS NOT NULL {order} FOR UPDATE SKIP LOCKED",
+        i64::MIN
+    );
     format!(
-        "DELETE FROM {table} WHERE {key} = ANY (ARRAY(SELECT {key} FROM {table} \
-         WHERE {is_expired} AND {key} IS NOT NULL \
-         LIMIT {REMOVALS_MAX} FOR UPDATE SKIP LOCKED)) AND {is_expired}"
+        "DELETE FROM {table} WHERE {key} = ANY (ARRAY({})) AND {}",
+        first_rows(&expired, &REMOVALS_MAX.to_string()),
+        filter(&format!("{expire} <= {now}"))
     )
 }
 
-/// Returns the SQL that lists the keys of all entries that match a condition.
-fn select_keys(names: &TableNames, condition: &str) -> String {
-    let TableNames { table, key, .. } = names;
-    format!(
-        "SELECT CAST({key} AS text) FROM {table} WHERE {} \
-         ORDER BY {key} {BYTEWISE} LIMIT CAST($3 AS bigint)",
-        is_listed(names, condition)
-    )
+/// Returns the first text after a range. If the range has no end, that text sorts after every valid key.
+///
+/// The planner takes two unknown bounds for a narrow range, but a single one for a third of the table.
+pub(super) fn end_of(range: &KeyRange) -> String {
+    let after_all_keys = || char::MAX.to_string().repeat(KEY_BYTES_MAX / char::MAX.len_utf8() + 1);
+    range.end.clone().unwrap_or_else(after_all_keys)
 }
 
-/// Returns the SQL condition that a row is a valid entry, has not expired and matches `condition`.
-fn is_listed(TableNames { key, expire, .. }: &TableNames, condition: &str) -> String {
-    format!(
-        "{condition} AND octet_length({key}) BETWEEN 1 AND {KEY_BYTES_MAX} \
+/// Returns the SQL that selects `columns` of the first $3 entries that match a condition, in key order.
+fn select_page(names: &TableNames, columns: &str, condition: &str, bytewise: &str) -> String {
+    let TableNames { table, key, expire, .. } = names;
+    let is_entry = filter(&format!(
+        "octet_length({key}) BETWEEN 1 AND {KEY_BYTES_MAX} \
          AND ({expire} IS NULL OR {expire} > (SELECT {}))",
         now_ms("$1")
-    )
+    ));
+    let entries = format!(
+        "SELECT {columns} FROM {table} WHERE {condition} AND {is_entry} ORDER BY {key} {bytewise}"
+    );
+    first_rows(&entries, "CAST($3 AS bigint)")
+}
+
+/// Returns a form of a condition that uses no index, and that the planner expects nearly all rows to meet.
+fn filter(condition: &str) -> String {
+    format!("CASE WHEN {condition} THEN 1 END IS NOT NULL")
+}
+
+/// Returns the SQL that selects the first `count` rows of `select`.
+///
+/// The planner can't read the inner limit and assumes a tenth of the rows, so it prefers an index to a sort,
+/// however few rows it expects. The outer limit keeps the estimated cost in a huge table below that at
+/// which the server compiles the statement or starts workers for it.
+fn first_rows(select: &str, count: &str) -> String {
+    format!("SELECT * FROM ({select} LIMIT (SELECT {count})) AS first_rows LIMIT {count}")
 }
 
 /// Returns the SQL that selects the current time: the value of `$1`, or else the server's clock.
@@ -188,21 +210,23 @@ pub(super) fn select_now() -> String {
 }
 
 /// Returns the SQL that lists entries up to a maximum number of rows and of payload bytes.
-fn select_entries(names: &TableNames, payload: &str, version: &str, condition: &str) -> String {
-    let TableNames { table, key, expire, .. } = names;
-    let size = format!("octet_length({payload})");
-    let is_listed = is_listed(names, condition);
-
-    // Select the first $3 rows in key order.
-    let page = format!(
-        "SELECT CAST({key} AS text) AS found_key, {payload} AS found_payload, {size} AS found_size, \
-         {expire} AS found_deadline, {version} FROM {table} WHERE {is_listed} \
-         ORDER BY {key} {BYTEWISE} LIMIT CAST($3 AS bigint)"
+fn select_entries(
+    names: &TableNames,
+    payload: &str,
+    version: &str,
+    condition: &str,
+    bytewise: &str,
+) -> String {
+    let TableNames { key, expire, .. } = names;
+    let columns = format!(
+        "CAST({key} AS text) AS found_key, {payload} AS found_payload, \
+         octet_length({payload}) AS found_size, {expire} AS found_deadline, {version}"
     );
+    let page = select_page(names, &columns, condition, bytewise);
     // Add to each row the number of rows, and the total payload size of the preceding rows.
     let measured = format!(
         "SELECT *, count(*) OVER () AS found_rows, coalesce(sum(found_size) OVER (\
-         ORDER BY found_key {BYTEWISE} ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING), 0) \
+         ORDER BY found_key {bytewise} ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING), 0) \
          AS bytes_before FROM ({page}) AS page"
     );
     // Stop after $4 payload bytes, and replace an oversized payload by NULL.
@@ -210,7 +234,7 @@ fn select_entries(names: &TableNames, payload: &str, version: &str, condition: &
         "SELECT found_key, CASE WHEN found_size <= {PAYLOAD_BYTES_MAX} THEN found_payload END, \
          found_size, found_deadline, found_epoch, found_revision, found_rows \
          FROM ({measured}) AS measured \
-         WHERE bytes_before < CAST($4 AS bigint) ORDER BY found_key {BYTEWISE}"
+         WHERE bytes_before < CAST($4 AS bigint) ORDER BY found_key {bytewise}"
     )
 }
 
@@ -255,9 +279,6 @@ pub(super) fn bigint(number: Option<i64>) -> String {
 
 /// SQL that makes the commit send its warning about a `standby`, whatever the settings of the role are.
 const SHOW_WARNINGS: &str = "set_config('client_min_messages', 'warning', true)";
-
-/// SQL clause that compares keys by their bytes.
-const BYTEWISE: &str = "COLLATE \"C\"";
 
 /// Returns SQL for the current time in Unix milliseconds, rounded down: the parameter, or the server's
 /// clock if the parameter is NULL.

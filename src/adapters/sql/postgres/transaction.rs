@@ -132,7 +132,8 @@ impl BoundTransaction {
     /// Returns the SQL of `"the plan"`, which has a row for each operation, with its `effect` or NULL.
     ///
     /// A name with a space can't hide a configured table. The clock stands beside an aggregate of the
-    /// rows, so that the server reads it once, when all of them are locked.
+    /// rows, so that the server reads it once, when all of them are locked. Each key has a lookup of its
+    /// own, because the planner would scan a table of some ten thousand rows for a long list of keys.
     fn plan_sql(&self, now: &str) -> String {
         let TableNames { table, key, expire, .. } = &self.names;
         let (counter, revision) = (self.versions.select_counter(), self.versions.revision_sql());
@@ -140,8 +141,9 @@ impl BoundTransaction {
         let (operations, revision_max) = (self.operations_sql(), i64::MAX);
         format!(
             r#""the rows" (key, revision, deadline) AS (
-  SELECT CAST({key} AS text), greatest({revision}, 0), {expire} FROM {table}
-  WHERE {key} = ANY (ARRAY[{keys}]) FOR UPDATE),
+  SELECT found.* FROM unnest(ARRAY[{keys}]) AS "the keys" ("the key"), LATERAL (
+    SELECT CAST({key} AS text), greatest({revision}, 0), {expire} FROM {table}
+    WHERE {key} = "the key" FOR UPDATE) AS found),
 "the moment" AS MATERIALIZED (SELECT max(revision) AS newest, {now} AS now FROM "the rows"),
 "the plan" AS (
   SELECT *, CASE
@@ -175,8 +177,8 @@ impl BoundTransaction {
   ON CONFLICT ({key}) DO UPDATE SET {payload} = excluded.{payload}, {expire} = excluded.{expire},
     {column} = excluded.{column} RETURNING 1),
 "the removals" AS (
-  DELETE FROM {table} AS old_row USING "the plan"
-  WHERE "the plan".effect <> 'put' AND old_row.{key} = "the plan".key RETURNING 1),
+  DELETE FROM {table}
+  WHERE {key} = ANY (ARRAY(SELECT key FROM "the plan" WHERE effect <> 'put')) RETURNING 1),
 "the sum" AS (
   SELECT min(epoch) AS epoch, min(last) AS last, min(now) AS now, every(is_accepted) AS is_accepted,
     count(effect) AS changes, bool_or(effect <> 'expire') AS takes_revision,

@@ -21,6 +21,8 @@ mod namespaces;
 mod open_files;
 mod reader;
 mod readers;
+#[cfg(test)]
+mod scale_tests;
 mod statements;
 mod transaction;
 mod writer;

@@ -378,6 +378,11 @@ DELETE FROM kv WHERE expiration <= ?1 AND rowid IN (
     ORDER BY rowid LIMIT ?2
 )";
 
+/// All statements on entries, for the test that counts their steps.
+#[cfg(test)]
+pub(super) const STATEMENTS: [&str; 7] =
+    [READ, SCAN, SCAN_WITH_END, WRITE, REMOVE, REMOVE_BLOBS, DELETE_EXPIRED];
+
 /// Number of rows that a write of an expiring entry checks for expiry.
 ///
 /// A write adds only one row, so the deletion keeps up with any rate of writes.

@@ -419,7 +419,7 @@ pub(super) fn delete(table: Arc<TableInfo>, key: Key) -> Write {
 }
 
 /// Deletes one batch of expired rows and returns their number.
-fn delete_expired(connection: &Connection, table: &TableInfo) -> Result<usize, Failure> {
+pub(super) fn delete_expired(connection: &Connection, table: &TableInfo) -> Result<usize, Failure> {
     let rows_max = i64::try_from(REMOVALS_MAX).expect("a small number");
     let mut statement = connection.prepare_cached(&table.statements.delete_expired)?;
     Ok(statement.execute((table.clock.time_override_ms(), rows_max))?)
