@@ -10,6 +10,9 @@
 //!
 //! A holder that waits replaces the entry of another one only with the [`Proof`] that it is abandoned.
 //!
+//! A connection can go silent while new ones work. `Patience` says when a driver abandons a call. An
+//! abandoned write may still take effect, so its answer is [`Answer::Unknown`].
+//!
 //! A driver sends each [`Request`] of [`Holder::poll`] to the store, and passes in the [`Answer`].
 //! It polls again after every input, and at [`Holder::wake_at`]. All times are milliseconds on the
 //! holder's monotonic clock.
@@ -283,6 +286,22 @@ impl Holder {
 
     /// Takes the answer to the last request, and what is known about the owner of an entry in it.
     pub fn answer_with_proof(&mut self, now_ms: u64, answer: Answer, proof: Proof) {
+        self.record_answer(now_ms, answer, proof);
+        self.advance(now_ms);
+    }
+
+    /// Takes the answer to a call that was abandoned early.
+    ///
+    /// That shows no obstacle, because the next call has a new connection. So a limited wait goes on.
+    #[cfg(feature = "store")]
+    pub(crate) fn answer_after_silence(&mut self, now_ms: u64, answer: Answer) {
+        let obstacle = self.obstacle;
+        self.record_answer(now_ms, answer, Proof::None);
+        self.obstacle = obstacle;
+        self.advance(now_ms);
+    }
+
+    fn record_answer(&mut self, now_ms: u64, answer: Answer, proof: Proof) {
         assert!(self.is_calling, "an answer follows a request");
         self.advance(now_ms);
         self.is_calling = false;
@@ -327,7 +346,6 @@ impl Holder {
                 self.known = Known::Nothing;
             }
         }
-        self.advance(now_ms);
     }
 
     /// Returns how long a read may delay the next renewal, or None if the holder needs its result.
@@ -442,5 +460,127 @@ impl Holder {
     /// Returns the time between two attempts. Several of them fit into the TTL.
     fn pause_ms(&self) -> u64 {
         (self.ttl_ms / 20).clamp(1, 250)
+    }
+}
+
+/// Time for which a holder waits for the answer on a connection, before it tries a new one.
+///
+/// A silent connection looks like a slow store. So a call is abandoned early only if the last call of its
+/// kind was quick, and the next attempt gets all the time that a write may take. A renewal is due after a
+/// third of the TTL, and the two attempts take a sixth and a half, so both fit.
+#[cfg(feature = "store")]
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Patience {
+    was_read_slow: bool,
+    was_write_slow: bool,
+}
+
+#[cfg(feature = "store")]
+impl Patience {
+    /// Shortest patience. On a busy machine, a new connection would take longer than the answer.
+    const SHORT_MS_MIN: u64 = 250;
+    /// Longest first wait. A release has little time whatever the TTL is, and may first wait for a read.
+    const SHORT_MS_MAX: u64 = 2_000;
+
+    /// Returns the time to wait for the answer to a request, or None for as long as the store allows.
+    #[cfg(any(feature = "sql", test))]
+    pub(crate) fn for_request_ms(self, holder: &Holder, request: Request) -> Option<u64> {
+        let short_ms = Self::short_ms(holder);
+        if !self.was_slow(request) {
+            return Some(short_ms);
+        }
+        // Only a lock that is held has a deadline to meet.
+        matches!(holder.phase, Phase::Held { .. }).then(|| short_ms.max(holder.ttl_ms / 2))
+    }
+
+    /// Records the length of a call, and returns true if it has used up a short patience.
+    pub(crate) fn record(&mut self, holder: &Holder, request: Request, length_ms: u64) -> bool {
+        let short_ms = Self::short_ms(holder);
+        let is_used_up = !self.was_slow(request) && length_ms >= short_ms;
+        let is_slow = length_ms >= short_ms / 2;
+        match request {
+            Request::Read => self.was_read_slow = is_slow,
+            Request::Put(_) | Request::Delete(_) => self.was_write_slow = is_slow,
+            // A store that can't resolve a write says so at once, however slow its writes are.
+            Request::Resolve => {}
+        }
+        is_used_up
+    }
+
+    fn was_slow(self, request: Request) -> bool {
+        if request == Request::Read { self.was_read_slow } else { self.was_write_slow }
+    }
+
+    fn short_ms(holder: &Holder) -> u64 {
+        (holder.ttl_ms / 6).clamp(Self::SHORT_MS_MIN, Self::SHORT_MS_MAX)
+    }
+}
+
+#[cfg(all(test, feature = "store"))]
+mod tests {
+    use super::*;
+
+    const TTL_MS: u64 = 6_000;
+
+    fn version(revision: u64) -> Version {
+        Version::Numbered { epoch: 1, revision }
+    }
+
+    fn own_entry(revision: u64) -> Answer {
+        Answer::Present { version: version(revision), has_own_value: true, expires_in_ms: None }
+    }
+
+    /// Abandons the write that was sent at `sent_ms`. Returns the time at which the holder's read is sent.
+    fn abandon(holder: &mut Holder, patience: &mut Patience, write: Request, sent_ms: u64) -> u64 {
+        assert_eq!(holder.poll(sent_ms), Some(write));
+        assert_eq!(patience.for_request_ms(holder, write), Some(TTL_MS / 6));
+        assert!(patience.record(holder, write, TTL_MS / 6));
+        holder.answer_after_silence(sent_ms + TTL_MS / 6, Answer::Unknown);
+        let now_ms = sent_ms + TTL_MS / 6 + holder.pause_ms();
+        assert_eq!(holder.poll(now_ms), Some(Request::Resolve));
+        assert!(!patience.record(holder, Request::Resolve, 0));
+        holder.answer(now_ms, Answer::Unresolvable);
+        assert_eq!(holder.poll(now_ms), Some(Request::Read));
+        now_ms
+    }
+
+    #[test]
+    fn abandoned_renewal_extends_nothing_and_may_take_effect_late() {
+        let mut holder = Holder::new(TTL_MS, TTL_MS, u64::MAX);
+        let mut patience = Patience::default();
+        holder.poll(0);
+        holder.answer(0, Answer::Written(version(1)));
+        let renewal = Request::Put(Condition::Version(version(1)));
+        let now_ms = abandon(&mut holder, &mut patience, renewal, TTL_MS / 3);
+        holder.answer(now_ms, own_entry(1));
+        assert_eq!(holder.poll(now_ms), Some(renewal));
+        assert_eq!(patience.for_request_ms(&holder, renewal), Some(TTL_MS / 2));
+
+        // The abandoned renewal reaches the store just before its repetition.
+        holder.answer(now_ms, Answer::Rejected);
+        assert_eq!(holder.poll(now_ms), Some(Request::Read));
+        holder.answer(now_ms, own_entry(2));
+        assert_eq!(holder.held_until_ms(), TTL_MS);
+        assert_eq!(holder.poll(now_ms), Some(Request::Put(Condition::Version(version(2)))));
+        holder.answer(now_ms, Answer::Written(version(3)));
+        assert_eq!(holder.phase(TTL_MS), Phase::Held { token: 1 });
+
+        // After a quick write, the next silence is noticed early again.
+        assert!(!patience.record(&holder, renewal, 1));
+        assert_eq!(patience.for_request_ms(&holder, renewal), Some(TTL_MS / 6));
+    }
+
+    #[test]
+    fn single_attempt_outlasts_one_silence_but_not_two() {
+        let mut holder = Holder::new(TTL_MS, TTL_MS, 0);
+        let mut patience = Patience::default();
+        let put = Request::Put(Condition::Absent);
+        let now_ms = abandon(&mut holder, &mut patience, put, 0);
+        holder.answer(now_ms, Answer::Absent);
+        assert_eq!(holder.poll(now_ms), Some(put));
+        assert_eq!(patience.for_request_ms(&holder, put), None);
+        assert!(!patience.record(&holder, put, TTL_MS));
+        holder.answer(now_ms + TTL_MS, Answer::Unknown);
+        assert_eq!(holder.phase(now_ms + TTL_MS), Phase::Ended(End::GaveUp(Obstacle::Failure)));
     }
 }

@@ -2,9 +2,11 @@
 //!
 //! A renewal that waited behind a burst of writes would lose its lock. So each queue in front of a
 //! database has lanes. The lane belongs to the caller's task, because the layers between a lock
-//! and its table treat a renewal like any other put.
+//! and its table treat a renewal like any other put. So does the *patience* of a lock: the time for which
+//! it waits for the answer on a connection.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::Semaphore;
 
@@ -19,6 +21,23 @@ pub(crate) enum Lane {
 
 tokio::task_local! {
     static LANE: Lane;
+    static PATIENCE: Option<Duration>;
+}
+
+/// Runs a future whose statements are abandoned after this time without an answer.
+///
+/// The time in a queue does not count. SQLite has no connections that could go silent, and ignores it.
+pub(crate) fn with_patience<F: Future>(
+    patience: Option<Duration>,
+    calls: F,
+) -> impl Future<Output = F::Output> {
+    PATIENCE.scope(patience, calls)
+}
+
+/// Returns the patience of the caller.
+#[cfg(feature = "postgres")]
+pub(super) fn patience() -> Option<Duration> {
+    PATIENCE.try_with(|patience| *patience).ok().flatten()
 }
 
 impl Lane {

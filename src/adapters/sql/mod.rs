@@ -328,7 +328,14 @@ impl Table {
     async fn wait_for_writers(&self, checks: &[Operation]) -> Result<Decision> {
         self.run(Transaction::new(checks, &Shapes::default())).await.map_err(|error| {
             let is_retryable = error.retryable() || error.outcome() == Some(Outcome::Unknown);
-            Error::new(error.kind(), error.message()).with_retryable(is_retryable)
+            let mut of_read = Error::new(error.kind(), error.message());
+            for (name, value) in error.details() {
+                // These two describe a write and the operations of a transaction.
+                if name != "outcome" && name != "index" {
+                    of_read = of_read.with_detail(name, value.clone());
+                }
+            }
+            of_read.with_retryable(is_retryable)
         })
     }
 

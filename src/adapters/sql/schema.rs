@@ -189,13 +189,21 @@ impl TableNames {
         database: &str,
         versions: Option<&Versions>,
     ) -> Error {
-        let ddl = self.ddl_with(dialect, versions);
-        Error::invalid(format!(
-            "table_name: {database} has no table {}; set create_table: true, or create it with\n{ddl}",
-            self.table
-        ))
-        .with_detail("field", FIELD_TABLE)
-        .with_detail(DDL_DETAIL_KEY, ddl)
+        let problem = format!("{database} has no table {}; set create_table: true, or", self.table);
+        ask_for_table(&problem, self.ddl_with(dialect, versions))
+    }
+
+    /// Returns the error for a table that has gone while its store was open.
+    ///
+    /// `create_table` is no remedy here, because it applies only when a store opens its table.
+    pub(super) fn dropped_table(
+        &self,
+        dialect: Dialect,
+        database: &str,
+        versions: Option<&Versions>,
+    ) -> Error {
+        let problem = format!("{database} has no table {} any more; restore it, or", self.table);
+        ask_for_table(&problem, self.ddl_with(dialect, versions))
     }
 
     /// Checks that a store can use an existing table, and returns the table's limit for keys.
@@ -416,6 +424,12 @@ impl KeyLimit {
             _ => Ok(()),
         }
     }
+}
+
+fn ask_for_table(problem: &str, ddl: String) -> Error {
+    Error::invalid(format!("{FIELD_TABLE}: {problem} create it with\n{ddl}"))
+        .with_detail("field", FIELD_TABLE)
+        .with_detail(DDL_DETAIL_KEY, ddl)
 }
 
 /// Returns the error for a statement that no longer matches the table definition.

@@ -464,8 +464,7 @@ async fn lock_conflict_is_a_retryable_error() {
     let store = fixture.store().await;
     let (write, other, _) = blocked_write(&fixture, &store).await;
     other.batch_execute("UPDATE kv_store SET value = '2'; COMMIT").await.unwrap();
-    let error = write.await.unwrap().unwrap_err();
-    assert_down(&error, Some(Outcome::None));
-    assert_eq!(error.detail("sqlstate"), Some(&"40001".into()), "{error}");
-    assert_eq!(store.get("k").await, Ok(Some(2.into())));
+    // The server rolls this write back, and the store repeats it.
+    assert_eq!(write.await.unwrap(), Ok(()));
+    assert_eq!(store.get("k").await, Ok(Some("after".into())));
 }

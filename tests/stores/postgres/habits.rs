@@ -4,7 +4,8 @@ use plimsoll::error::{ErrorKind, Outcome};
 use plimsoll::sql::{Identifier, PostgresDatabase, PostgresOptions};
 use plimsoll::store::SqlOptions;
 
-use super::{Fixture, name};
+use super::versions::open_with;
+use super::{Fixture, name, ttl_ms};
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
@@ -58,4 +59,36 @@ async fn read_only_role_can_read() {
     assert_eq!(error.outcome(), Some(Outcome::None));
     assert!(store.delete("k", None).await.is_err());
     assert_eq!(store.get("k").await, Ok(Some(1.into())));
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn empty_search_path_is_a_mistake_of_the_configuration() {
+    let fixture = Fixture::with("ALTER ROLE current_user SET search_path = ''");
+    let options = SqlOptions { create_table: true, ..fixture.options() };
+    let error = fixture.open(fixture.database(), options).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
+    assert_eq!(error.detail("field"), Some(&"table_name".into()), "{error}");
+    assert_eq!(error.detail("sqlstate"), Some(&"3F000".into()), "{error}");
+    assert!(error.message().contains("search_path"), "{error}");
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn read_that_waits_for_writers_keeps_the_details_of_its_error() {
+    let fixture = Fixture::with("ALTER ROLE current_user SET lock_timeout = '200ms'");
+    let store = open_with(fixture.database(), fixture.options()).await.unwrap();
+    store.set("expired", 1, ttl_ms(1)).await.unwrap();
+    fixture.clock.advance_ms(1);
+    let commit = fixture.begin("SELECT FROM kv_store_revision FOR UPDATE").await;
+    for error in [
+        store.list(&plimsoll::entry::ListQuery::new()).await.unwrap_err(),
+        store.get("expired").await.unwrap_err(),
+    ] {
+        assert_eq!(error.detail("sqlstate"), Some(&"55P03".into()), "{error}");
+        assert_eq!(error.detail("reason"), Some(&"contended".into()), "{error}");
+        assert_eq!((error.outcome(), error.detail("outcome")), (None, None));
+        assert!(error.retryable());
+    }
+    commit.await;
 }

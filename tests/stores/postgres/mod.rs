@@ -22,6 +22,7 @@ macro_rules! database_tests {
 #[path = "../sqlite/bad_input.rs"]
 mod bad_input;
 mod certificates;
+mod conflicts;
 mod faults;
 mod foreign;
 mod habits;
@@ -30,6 +31,7 @@ mod habits;
 mod listing;
 mod pooler;
 mod scale;
+mod silence;
 mod sockets;
 mod standby;
 mod table;

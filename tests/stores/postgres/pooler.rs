@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use plimsoll::error::{ErrorKind, Outcome};
-use plimsoll::sql::{PoolOptions, PostgresDatabase, PostgresOptions};
+use plimsoll::sql::{Password, PoolOptions, PostgresDatabase, PostgresOptions};
 use plimsoll::store::{LockOptions, StoreHandle};
 
 use super::versions::open_with;
 use super::{Fixture, all_keys, ttl_ms};
 use crate::support::ports::free_port;
-use crate::support::postgres::{DATABASE, PASSWORD};
+use crate::support::postgres::{DATABASE, PASSWORD, SUPERUSER};
 use crate::support::program::require;
 use crate::support::wait::wait_until;
 
@@ -122,18 +122,28 @@ struct PgBouncer<'a> {
 
 impl<'a> PgBouncer<'a> {
     /// Starts PgBouncer with a further setting.
+    ///
+    /// The server lacks its database `gone` and its user `ghost`, and no server has its database `down`.
     fn start(fixture: &'a Fixture, setting: &str) -> Self {
         require(&["pgbouncer"]);
         let port = free_port();
         let folder = fixture.server.folder();
         let users = folder.join(format!("{}.txt", fixture.role));
-        std::fs::write(&users, format!("\"{}\" \"{PASSWORD}\"\n", fixture.role)).unwrap();
+        let lines =
+            [&fixture.role, "ghost", SUPERUSER].map(|user| format!("\"{user}\" \"{PASSWORD}\"\n"));
+        std::fs::write(&users, lines.concat()).unwrap();
+        // With this type, PgBouncer ignores the user of its client.
+        let user = match setting.contains("auth_type = any") {
+            true => format!("user={} password='{PASSWORD}'", fixture.role),
+            false => String::new(),
+        };
+        let server = format!("host=127.0.0.1 port={} {user}", fixture.server.port());
         let config = format!(
-            "[databases]\n{DATABASE} = host=127.0.0.1 port={}\n\
+            "[databases]\n{DATABASE} = {server}\ngone = {server}\ndown = host=127.0.0.1 port={} {user}\n\
              [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n\
              auth_type = md5\nauth_file = {}\npool_mode = session\ndefault_pool_size = 1\n\
              {setting}\n",
-            fixture.server.port(),
+            free_port(),
             users.display()
         );
         std::fs::write(folder.join(format!("{}.ini", fixture.role)), config).unwrap();
@@ -251,4 +261,77 @@ async fn timeout_cancels_a_statement_behind_pgbouncer() {
     }
     commit.await;
     assert_eq!(store.has("k").await, Ok(false));
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and pgbouncer"]
+async fn login_that_pgbouncer_rejects_names_the_wrong_option() {
+    for auth_type in ["any", "trust", "plain", "md5", "scram-sha-256", "hba", "query"] {
+        let fixture = Fixture::empty();
+        let rules = fixture.server.folder().join(format!("{}.hba", fixture.role));
+        std::fs::write(&rules, format!("host all {} 127.0.0.1/32 md5\n", fixture.role)).unwrap();
+        let setting = match auth_type {
+            "hba" => format!("auth_type = hba\nauth_hba_file = {}", rules.display()),
+            "query" => format!("auth_type = scram-sha-256\nauth_user = {SUPERUSER}"),
+            _ => format!("auth_type = {auth_type}"),
+        };
+        let pooler = PgBouncer::start(&fixture, &setting);
+        let good = PostgresOptions { port: pooler.port, ..fixture.postgres_options() };
+        PostgresDatabase::open(good.clone()).check().await.expect(auth_type);
+
+        let database = |name: &str| PostgresOptions { database: name.to_owned(), ..good.clone() };
+        let user = |name: &str| PostgresOptions { username: name.to_owned(), ..good.clone() };
+        let mut mistakes = vec![(database("shop"), "database"), (database("gone"), "database")];
+        if auth_type != "any" {
+            mistakes.extend([(user("nobody"), "password"), (user("ghost"), "password")]);
+        }
+        if !matches!(auth_type, "any" | "trust") {
+            for password in [Some(Password::new("wrong")), None] {
+                mistakes.push((PostgresOptions { password, ..good.clone() }, "password"));
+            }
+        }
+        for (options, field) in mistakes {
+            let opened = open_with(PostgresDatabase::open(options), fixture.options()).await;
+            let error = opened.expect_err(auth_type);
+            assert_eq!(error.kind(), ErrorKind::Invalid, "{auth_type}: {error}");
+            assert_eq!(error.detail("field"), Some(&field.into()), "{auth_type}: {error}");
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and pgbouncer"]
+async fn outage_behind_pgbouncer_is_unavailable() {
+    for (setting, database, reason) in [
+        ("client_login_timeout = 1", "down", "client_login_timeout"),
+        ("max_client_conn = 0", DATABASE, "max_client_conn"),
+    ] {
+        let fixture = Fixture::empty();
+        let pooler = PgBouncer::start(&fixture, setting);
+        let mut options = PostgresOptions { port: pooler.port, ..fixture.postgres_options() };
+        options.database = database.to_owned();
+        options.connect_timeout = std::time::Duration::from_secs(60);
+        let error = PostgresDatabase::open(options).check().await.unwrap_err();
+        assert_eq!((error.kind(), error.retryable()), (ErrorKind::Unavailable, true), "{error}");
+        assert!(error.message().contains(reason), "{error}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and pgbouncer"]
+async fn server_that_ends_while_pgbouncer_looks_up_the_user_is_no_mistake() {
+    let fixture = Fixture::with("CREATE SEQUENCE lookups");
+    // The first two lookups lose their server, and PgBouncer reports that as an error of its configuration.
+    let setting = format!(
+        "auth_user = {SUPERUSER}\nauth_query = SELECT usename, CAST('{PASSWORD}' AS text) \
+         FROM pg_user WHERE usename = $1 AND (SELECT CASE WHEN nextval('{}.lookups') > 2 THEN true \
+         ELSE pg_terminate_backend(pg_backend_pid()) END)",
+        fixture.role
+    );
+    let pooler = PgBouncer::start(&fixture, &setting);
+    // PgBouncer looks up only the users that its file lacks.
+    let options =
+        PostgresOptions { port: pooler.port, ..fixture.server.options(&fixture.server.new_role()) };
+    assert_eq!(PostgresDatabase::open(options).check().await, Ok(()));
+    assert_eq!(fixture.value("SELECT last_value FROM lookups").as_deref(), Some("3"));
 }

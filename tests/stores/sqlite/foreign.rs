@@ -218,6 +218,9 @@ async fn changed_table_is_reported() {
     ] {
         assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
         assert_eq!(error.detail("field"), Some(&"table_name".into()), "{error}");
+        // That option would not help a store that is open, and it may be set already.
+        assert!(!error.message().contains("create_table"), "{error}");
+        assert!(error.message().contains("CREATE TABLE"), "{error}");
     }
 
     other.execute_batch(SEED).unwrap();

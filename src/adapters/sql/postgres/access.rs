@@ -4,17 +4,24 @@
 //!
 //! A pooled connection may have been closed before the query started, for example because the server was
 //! restarted or an administrator closed the connection. The query then runs once more on a new connection,
-//! but only if it is a read or certainly had no effect. Nothing else is repeated here. The error tells the
-//! caller whether a retry makes sense.
+//! but only if it is a read or certainly had no effect.
+//!
+//! The server may also roll a query back for a conflict or a deadlock. Such a query runs again until
+//! `statement_timeout` has passed. Nothing else is repeated here. The error tells the caller whether a
+//! retry makes sense.
 //!
 //! After the timeout, the statement is canceled. The server's response to the statement decides the
 //! result: the statement was either canceled, or completed just before, or has left its `standby` behind.
+//!
+//! The query of a lock has a shorter *patience*. After that time it is abandoned without waiting for the
+//! cancellation, because its connection may be silent, and the lock needs the time for another attempt.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::CancelToken;
 use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 
@@ -31,6 +38,8 @@ use crate::core::types::error::Result;
 pub(super) struct Query {
     work: Work,
     is_write: bool,
+    /// Time without an answer after which the query is abandoned.
+    patience: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -64,27 +73,32 @@ impl ToSql for SqlClock {
 impl Query {
     /// Creates a query with a statement that only reads.
     pub(super) fn read(text: impl Into<Arc<str>>, parameters: Vec<Parameter>) -> Self {
-        Self { work: Work::Statement(text.into(), parameters), is_write: false }
+        Self { work: Work::Statement(text.into(), parameters), is_write: false, patience: None }
     }
 
     /// Creates a query with a statement that writes.
     pub(super) fn write(text: impl Into<Arc<str>>, parameters: Vec<Parameter>) -> Self {
-        Self { work: Work::Statement(text.into(), parameters), is_write: true }
+        Self { work: Work::Statement(text.into(), parameters), is_write: true, patience: None }
     }
 
     /// Creates a query with several statements without parameters, which run as one transaction.
     pub(super) fn script(text: impl Into<Arc<str>>) -> Self {
-        Self { work: Work::Script(text.into()), is_write: true }
+        Self { work: Work::Script(text.into()), is_write: true, patience: None }
     }
 
     /// Creates a query that lists only the entries that the caller may read.
     pub(super) fn scan(scan: Scan) -> Self {
-        Self { work: Work::Scan(scan), is_write: false }
+        Self { work: Work::Scan(scan), is_write: false, patience: None }
     }
 
     /// Creates a query that writes to a table with versions.
     pub(super) fn transaction(transaction: BoundTransaction) -> Self {
-        Self { work: Work::Transaction(transaction), is_write: true }
+        Self { work: Work::Transaction(transaction), is_write: true, patience: None }
+    }
+
+    /// Sets the time without an answer after which the query is abandoned.
+    pub(super) fn with_patience(self, patience: Option<Duration>) -> Self {
+        Self { patience, ..self }
     }
 
     async fn run(&self, connection: &mut Connection) -> Result<Answer, Failure> {
@@ -100,18 +114,40 @@ impl Query {
     }
 }
 
-/// Runs a query on a connection of the pool, and retries once if an idle connection was stale.
+/// Longest pause before a query is repeated after a conflict.
+const CONFLICT_PAUSE_MAX: Duration = Duration::from_millis(32);
+
+/// Runs a query, and repeats it while the server rolls it back for a conflict.
 pub(super) async fn run_query(pool: &Arc<Pool>, query: &Query) -> Result<Answer> {
-    let to_error = |failure: Failure| failure.into_error(pool.options(), query.is_write);
+    let statement_timeout = pool.options().statement_timeout;
     let _turn = match &query.work {
-        Work::Transaction(it) => Some(it.turns.wait(pool.options().statement_timeout).await?),
+        Work::Transaction(transaction) => Some(transaction.turns.wait(statement_timeout).await?),
         _ => None,
     };
+    let deadline = Instant::now() + statement_timeout;
+    let mut result = run_on_pool(pool, query, statement_timeout).await;
+
+    // The winner of a conflict has usually committed, so the first pause is short.
+    let mut pause = Duration::from_millis(1);
+    while result.as_ref().is_err_and(Failure::is_conflict) && Instant::now() + pause < deadline {
+        sleep(pause).await;
+        pause = (2 * pause).min(CONFLICT_PAUSE_MAX);
+        match run_on_pool(pool, query, deadline.saturating_duration_since(Instant::now())).await {
+            // The conflicts have used up the time, so they explain the failure better.
+            Err(failure) if failure.is_canceled() => break,
+            repeated => result = repeated,
+        }
+    }
+    result.map_err(|failure| failure.into_error(pool.options(), query.is_write))
+}
+
+/// Runs a query on a connection of the pool, and retries once if an idle connection was stale.
+async fn run_on_pool(pool: &Arc<Pool>, query: &Query, limit: Duration) -> Result<Answer, Failure> {
     let mut is_first_attempt = true;
     loop {
-        let lease = pool.lease().await.map_err(to_error)?;
+        let lease = pool.lease(query.patience).await?;
         let was_idle = lease.was_idle();
-        let failure = match run_once(pool, lease, query).await {
+        let failure = match run_once(pool, lease, query, limit).await {
             Ok(answer) => return Ok(answer),
             Err(failure) => failure,
         };
@@ -123,27 +159,37 @@ pub(super) async fn run_query(pool: &Arc<Pool>, query: &Query) -> Result<Answer>
             pool.close_idle();
         }
         if !should_retry {
-            return Err(to_error(failure));
+            return Err(failure);
         }
         is_first_attempt = false;
     }
 }
 
-/// Runs a query with the statement timeout, then returns the connection to the pool or closes it.
-async fn run_once(pool: &Pool, mut lease: Lease, query: &Query) -> Result<Answer, Failure> {
+/// Runs a query for at most `limit`, then returns the connection to the pool or closes it.
+async fn run_once(
+    pool: &Pool,
+    mut lease: Lease,
+    query: &Query,
+    limit: Duration,
+) -> Result<Answer, Failure> {
+    let patience = query.patience.filter(|patience| *patience < limit);
     let connection = lease.start_statement();
     let token = connection.cancel_token();
     let (result, is_reusable) = {
         let mut statement = pin!(query.run(connection));
-        match timeout(pool.options().statement_timeout, &mut statement).await {
+        match timeout(patience.unwrap_or(limit), &mut statement).await {
             Ok(Ok(answer)) => (Ok(answer), true),
             Ok(Err(failure)) => {
                 let has_open_transaction = matches!(query.work, Work::Scan(_));
                 let is_reusable = !has_open_transaction && failure.is_connection_usable();
                 (Err(failure), is_reusable)
             }
-            // Never reuse the connection: a late cancellation would hit its next statement.
-            Err(_timed_out) => (cancel_statement(pool, &token, statement).await, false),
+            Err(_timed_out) => match patience {
+                // Dropping the lease cancels the statement in the background.
+                Some(patience) => return Err(Failure::abandoned(patience)),
+                // Never reuse the connection: a late cancellation would hit its next statement.
+                None => (cancel_statement(pool, &token, statement).await, false),
+            },
         }
     };
     lease.finish(is_reusable);

@@ -80,6 +80,17 @@ impl Connector {
 
     /// Opens a connection. Its background task runs on the current runtime.
     pub(super) async fn connect(&self) -> Result<Connection, Failure> {
+        // A mistake causes the same error every time, while a lost connection to the server causes it once.
+        for _ in 1..VAGUE_REFUSALS_MAX {
+            match self.log_in().await {
+                Err(failure) if failure.is_vague_refusal() => {}
+                result => return result,
+            }
+        }
+        self.log_in().await
+    }
+
+    async fn log_in(&self) -> Result<Connection, Failure> {
         let to_failure = |error| Failure::new(&error, Stage::Connecting);
         let first_error = match self.connect_with(&self.config).await {
             Ok(connection) => return Ok(connection),
@@ -277,6 +288,9 @@ impl Connection {
         Failure::new(error, stage)
     }
 }
+
+/// Number of vague refusals that count as a mistake. By default, PgBouncer has 20 connections to lose.
+const VAGUE_REFUSALS_MAX: usize = 25;
 
 /// Timeout of each step of closing a connection: canceling its statement, and ending its task.
 const CLOSE_STEP_TIMEOUT: Duration = Duration::from_secs(2);

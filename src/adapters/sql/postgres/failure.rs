@@ -11,6 +11,7 @@
 
 use std::error::Error as _;
 use std::io;
+use std::time::Duration;
 
 use tokio_postgres::error::SqlState;
 
@@ -41,6 +42,8 @@ enum Cause {
     Canceled,
     /// The statement reached its timeout, and the server did not confirm the cancellation.
     NoResponse,
+    /// The caller's patience, which is this long, has ended without a response.
+    Abandoned(Duration),
     /// The server has committed, but its wait for a synchronous standby was canceled.
     Unconfirmed,
 }
@@ -77,6 +80,11 @@ impl Failure {
         Self { cause: Cause::NoResponse, stage: Stage::Sent }
     }
 
+    /// Creates a failure for a statement whose caller no longer waits. It may still take effect.
+    pub(super) fn abandoned(patience: Duration) -> Self {
+        Self { cause: Cause::Abandoned(patience), stage: Stage::Sent }
+    }
+
     /// Creates a failure for a commit that a failover may lose.
     pub(super) fn unconfirmed() -> Self {
         Self { cause: Cause::Unconfirmed, stage: Stage::Committed }
@@ -92,6 +100,25 @@ impl Failure {
             }
             _ => self,
         }
+    }
+
+    /// Returns true if only another login can show whether a pooler has met a mistake or an outage.
+    pub(super) fn is_vague_refusal(&self) -> bool {
+        matches!(&self.cause, Cause::Server(report) if report.is_vague())
+    }
+
+    /// Returns true if the statement has reached its timeout, and had no effect.
+    pub(super) fn is_canceled(&self) -> bool {
+        matches!(self.cause, Cause::Canceled)
+    }
+
+    /// Returns true if the server has rolled the query back in favor of another transaction.
+    ///
+    /// A `lock_timeout` does not count, because it is the operator's limit for the wait.
+    pub(super) fn is_conflict(&self) -> bool {
+        let Cause::Server(report) = &self.cause else { return false };
+        let codes = [SqlState::T_R_SERIALIZATION_FAILURE, SqlState::T_R_DEADLOCK_DETECTED];
+        codes.contains(&report.code) && self.proves_no_effect()
     }
 
     /// Returns true if the connection can still be used.
@@ -110,6 +137,7 @@ impl Failure {
             | Cause::Tls(_)
             | Cause::Canceled
             | Cause::NoResponse
+            | Cause::Abandoned(_)
             | Cause::Unconfirmed => false,
         }
     }
@@ -129,15 +157,16 @@ impl Failure {
             | Cause::Tls(_)
             | Cause::Canceled
             | Cause::NoResponse
+            | Cause::Abandoned(_)
             | Cause::Unconfirmed => false,
         };
         is_due_to_connection && (!is_write || self.proves_no_effect())
     }
 
-    /// Returns true if the server seems to be down or read-only, which affects all connections.
+    /// Returns true if the server seems to be down, silent or read-only, which affects all connections.
     pub(super) fn affects_other_connections(&self) -> bool {
         match &self.cause {
-            Cause::Lost(_) | Cause::NoResponse => true,
+            Cause::Lost(_) | Cause::NoResponse | Cause::Abandoned(_) => true,
             Cause::Server(report) => {
                 report.ends_connection
                     || ErrorCategory::from_code(&report.code) == ErrorCategory::ReadOnly
@@ -157,11 +186,7 @@ impl Failure {
         let error = match self.cause {
             Cause::Engine(error) => error,
             Cause::Server(report) => {
-                let category = match report.ends_connection {
-                    true => ErrorCategory::ServerDown,
-                    false => ErrorCategory::from_code(&report.code),
-                };
-                server_error(category, report.code.code(), &report.message, database)
+                server_error(report.category(self.stage), report.code.code(), &report.message, database)
             }
             Cause::Lost(reason) if self.stage == Stage::Connecting => Error::unavailable(format!(
                 "{database} can't be reached: {reason}; check that the server runs, and that \
@@ -187,6 +212,9 @@ impl Failure {
             Cause::NoResponse => Error::timeout(format!(
                 "{database} did not answer within statement_timeout, nor to the cancellation"
             )),
+            Cause::Abandoned(patience) => {
+                Error::timeout(format!("{database} did not answer within {patience:?}"))
+            }
         };
         if is_write && !has_no_effect { error.with_outcome(Outcome::Unknown) } else { error }
     }
@@ -199,7 +227,11 @@ impl Failure {
         match &self.cause {
             Cause::Engine(_) | Cause::Tls(_) | Cause::Canceled => true,
             Cause::Server(report) => report.proves_no_effect(self.stage),
-            Cause::Lost(_) | Cause::Protocol(_) | Cause::NoResponse | Cause::Unconfirmed => false,
+            Cause::Lost(_)
+            | Cause::Protocol(_)
+            | Cause::NoResponse
+            | Cause::Abandoned(_)
+            | Cause::Unconfirmed => false,
         }
     }
 }
@@ -271,6 +303,7 @@ fn server_error(
         ))
         .with_detail("reason", "read_only"),
         ErrorCategory::WrongLogin => config_error("password", database, &reason),
+        ErrorCategory::NeedsTls => config_error("sslmode", database, &reason),
         ErrorCategory::NoDatabase => config_error("database", database, &reason),
         ErrorCategory::NoPrivilege => Error::new(
             ErrorKind::PermissionDenied,
@@ -288,6 +321,11 @@ fn server_error(
         ErrorCategory::Bug => Error::internal(format!("{database}: {reason}")),
     };
     error.with_detail("sqlstate", code)
+}
+
+/// Returns true if the server has found no schema in which to create a table.
+pub(super) fn lacks_schema(error: &Error) -> bool {
+    error.detail("sqlstate") == Some(&SqlState::INVALID_SCHEMA_NAME.code().into())
 }
 
 /// Returns the error for a connection that the server rejects because of the configuration.
@@ -378,6 +416,7 @@ mod tests {
         for (cause, without_effect, maybe_applied) in [
             (lost, &[Connecting, Unsent][..], &[Sent, Responding, Complete][..]),
             (Cause::NoResponse, &[], &[Sent]),
+            (Cause::Abandoned(Duration::from_secs(1)), &[], &[Sent]),
             (shutdown, &[Unsent, Sent, Responding], &[Complete]),
             (result_unknown, &[Unsent], &[Sent, Responding, Complete]),
             (other_server_lost, &[Connecting, Unsent], &[Sent, Responding, Complete]),
@@ -428,6 +467,20 @@ mod tests {
             Error::invalid("no").into(),
         ] {
             assert!(!failure.may_repeat(IS_READ) && !failure.may_repeat(IS_WRITE), "{failure:?}");
+        }
+    }
+
+    #[test]
+    fn conflict_counts_only_if_the_server_has_rolled_back() {
+        for code in [SERIALIZATION_FAILURE, "40P01"] {
+            assert!(ordinary_error(code, Stage::Responding).is_conflict(), "{code}");
+            // A serializable transaction can fail at its commit.
+            assert!(ordinary_error(code, Stage::Complete).is_conflict(), "{code}");
+            assert!(!ordinary_error(code, Stage::Committed).is_conflict(), "{code}");
+            assert!(!fatal_error(code, Stage::Complete).is_conflict(), "{code}");
+        }
+        for code in [COMPLETION_UNKNOWN, DUPLICATE_KEY, "55P03"] {
+            assert!(!ordinary_error(code, Stage::Responding).is_conflict(), "{code}");
         }
     }
 

@@ -15,8 +15,9 @@
 //! Guarantees for the caller:
 //! 1. Every call ends. It waits up to `connect_timeout` for a connection and up to `statement_timeout`
 //!    for the statement. If the statement has to be canceled, the call waits up to another
-//!    `connect_timeout`. If `access` repeats the call, these times apply twice. A transaction first waits
-//!    for its turn, as long as an earlier one succeeds in each `statement_timeout`.
+//!    `connect_timeout`. If `access` repeats the call on a new connection, these times apply twice.
+//!    Repetitions after conflicts share one `statement_timeout`. A transaction first waits for its turn, as
+//!    long as an earlier one succeeds in each `statement_timeout`.
 //! 2. A write is one statement, or with versions one `transaction`. It is acknowledged after the commit.
 //! 3. The error of a failed write says whether the write was applied, or that this is unknown. `failure`
 //!    describes the rules.
@@ -57,7 +58,7 @@ use self::pool::Pool;
 use self::runtime::Background;
 use self::statements::PayloadType;
 use self::transaction::{BoundTransaction, Turns};
-use super::lanes::{Lane, LanePermits};
+use super::lanes::{Lane, LanePermits, patience};
 use super::range::KeyRange;
 use super::schema::Versions;
 use super::schema::{Dialect, TableNames, is_schema_mismatch};
@@ -105,7 +106,7 @@ impl PostgresDatabase {
     pub async fn check(&self) -> Result<()> {
         let pool = Arc::clone(&self.pool);
         self.run(async move {
-            let lease = pool.lease().await;
+            let lease = pool.lease(None).await;
             let lease = lease.map_err(|failure| failure.into_error(pool.options(), false))?;
             let is_reusable = true;
             lease.finish(is_reusable);
@@ -180,14 +181,18 @@ impl PostgresDatabase {
         else {
             return Ok(());
         };
-        // The only existing object that CREATE TABLE refers to is the schema in the table name.
-        if let (Some(schema), _) = names.table.parts()
-            && is_schema_mismatch(&error)
-        {
-            let message = format!("table_name: {}; create the schema {schema:?}", error.message());
-            return Err(Error::invalid(message).with_detail("field", "table_name"));
+        if !failure::lacks_schema(&error) {
+            return Err(error);
         }
-        Err(error)
+        let remedy = match names.table.parts() {
+            (Some(schema), _) => format!("create the schema {schema:?}"),
+            (None, name) => format!(
+                "write SCHEMA.{name}, or put a schema that the role may use into its search_path"
+            ),
+        };
+        let invalid = Error::invalid(format!("table_name: {}; {remedy}", error.message()));
+        let sqlstate = error.detail("sqlstate").expect("the server has reported the error");
+        Err(invalid.with_detail("field", "table_name").with_detail("sqlstate", sqlstate.clone()))
     }
 
     /// Returns the error for a missing table.
@@ -416,6 +421,9 @@ impl PostgresTable {
         &self,
         build_query: impl Fn(&TableInfo) -> Result<Query>,
     ) -> Result<(Arc<TableInfo>, Answer)> {
+        // The patience belongs to the caller's task, and the query runs in another one.
+        let build_query =
+            |table: &TableInfo| build_query(table).map(|query| query.with_patience(patience()));
         let table = self.info();
         let error = match self.database.run_query(build_query(&table)?).await {
             Ok(answer) => return Ok((table, answer)),
@@ -427,7 +435,8 @@ impl PostgresTable {
         // definition. This is safe because the failed statement has written nothing.
         let versions = self.versions.as_ref();
         let Some(current) = self.database.read_table(&self.options, versions).await? else {
-            return Err(self.database.missing_table(&self.options.names, versions));
+            let database = self.database.pool.options().to_string();
+            return Err(self.options.names.dropped_table(Dialect::Postgres, &database, versions));
         };
         if current.has_same_statements_and_limit(&table) {
             return Err(error);

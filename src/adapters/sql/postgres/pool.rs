@@ -4,27 +4,30 @@
 //! call. A *lease* is the right to use one connection for one query.
 //!
 //! Invariants:
-//! 1. There are never more than `max_open` connections, used and idle ones together. Opening a connection
-//!    needs a permit, and happens only if no connection is idle. A connection returns to the pool before
-//!    its permit does. If a connection is closed during a statement, its permit stays reserved until the
-//!    server has been informed.
+//! 1. There are never more than `max_open` connections, used and idle ones together, and the spare one
+//!    of invariant 5. Opening a connection needs a permit, and happens only if no connection is idle. A
+//!    connection returns to the pool before its permit does. If a connection is closed during a statement,
+//!    its permit stays reserved until the server has been informed.
 //! 2. Only [`Lease::finish`] returns a connection to the pool. A connection is closed after a failure that
 //!    may have damaged its state. It is also closed if its caller goes away during a statement, and the
 //!    statement is then canceled.
 //! 3. Waiting for a connection ends after `connect_timeout`. Nothing has been sent in this case.
 //! 4. At most `max_open` calls of a lane have a connection or wait for the next one. The others wait in
 //!    front of the pool, where calls of other lanes pass them.
+//! 5. Statements on silent connections can fill the pool for a whole `statement_timeout`. A call that keeps
+//!    a lock then gets the *spare* connection, which is closed after that call.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::connection::{Connection, Connector};
 use super::failure::Failure;
 use super::options::PostgresOptions;
-use crate::adapters::sql::lanes::LanePermits;
+use crate::adapters::sql::lanes::{Lane, LanePermits};
 use crate::core::types::error::{Error, Result};
 
 /// Connections to one database.
@@ -34,6 +37,7 @@ pub(super) struct Pool {
     connector: OnceLock<Connector>,
     admissions: LanePermits,
     permits: Arc<Semaphore>,
+    spare_permit: Arc<Semaphore>,
     idle: Mutex<Vec<Connection>>,
     is_closed: AtomicBool,
 }
@@ -45,6 +49,7 @@ impl Pool {
             connector: OnceLock::new(),
             admissions: LanePermits::new(options.pool.max_open),
             permits: Arc::new(Semaphore::new(options.pool.max_open)),
+            spare_permit: Arc::new(Semaphore::new(1)),
             idle: Mutex::new(Vec::new()),
             is_closed: AtomicBool::new(false),
             options,
@@ -56,13 +61,14 @@ impl Pool {
     }
 
     /// Returns an idle connection for one query, or opens a new one.
-    pub(super) async fn lease(self: &Arc<Self>) -> Result<Lease, Failure> {
+    ///
+    /// `patience` is the time that the caller will wait for the answer, if that is a lock.
+    pub(super) async fn lease(
+        self: &Arc<Self>,
+        patience: Option<Duration>,
+    ) -> Result<Lease, Failure> {
         let deadline = Instant::now() + self.options.connect_timeout;
-        let permits = timeout_at(deadline, async {
-            let admission = self.admissions.current().acquire_owned().await;
-            let permit = Arc::clone(&self.permits).acquire_owned().await;
-            [permit, admission].map(|it| it.expect("the semaphores are never closed"))
-        });
+        let permits = timeout_at(deadline, self.wait_for_permits(patience));
         let permits = permits.await.map_err(|_| self.exhausted_error())?;
         if self.is_closed.load(Ordering::Acquire) {
             return Err(self.closed_error().into());
@@ -83,6 +89,30 @@ impl Pool {
             was_idle,
             is_statement_running: false,
         })
+    }
+
+    async fn wait_for_permits(&self, patience: Option<Duration>) -> Permits {
+        let acquire = async |semaphore: Arc<Semaphore>| {
+            semaphore.acquire_owned().await.expect("the semaphores are never closed")
+        };
+        let regular = async {
+            let admission = acquire(self.admissions.current()).await;
+            let permit = acquire(Arc::clone(&self.permits)).await;
+            Permits { _permit: permit, admission: Some(admission) }
+        };
+        let Some(patience) = patience.filter(|_| Lane::current() == Lane::Urgent) else {
+            return regular.await;
+        };
+        let spare = async {
+            // A pool that is merely busy soon has a connection. Otherwise leave time to open one.
+            sleep((patience / 4).min(self.options.connect_timeout / 2)).await;
+            Permits { _permit: acquire(Arc::clone(&self.spare_permit)).await, admission: None }
+        };
+        tokio::select! {
+            biased;
+            permits = regular => permits,
+            permits = spare => permits,
+        }
     }
 
     /// Returns the connector, which opens connections and cancels statements.
@@ -109,6 +139,7 @@ impl Pool {
         let all =
             u32::try_from(self.options.pool.max_open).expect("at most POSTGRES_CONNECTIONS_MAX");
         let _all = self.permits.acquire_many(all).await.expect("the semaphore is never closed");
+        let _spare = self.spare_permit.acquire().await.expect("the semaphore is never closed");
         let idle = std::mem::take(&mut *self.idle());
         for connection in idle {
             connection.close().await;
@@ -163,12 +194,19 @@ impl Pool {
     }
 }
 
+/// Right to have one connection open.
+struct Permits {
+    _permit: OwnedSemaphorePermit,
+    /// Place among the calls of a lane, or None for the spare connection.
+    admission: Option<OwnedSemaphorePermit>,
+}
+
 /// Connection in use. Dropping the lease closes the connection unless `finish` has returned it.
 pub(super) struct Lease {
     pool: Arc<Pool>,
     /// The connection, or None after it returned to the pool.
     connection: Option<Connection>,
-    permits: Option<[OwnedSemaphorePermit; 2]>,
+    permits: Option<Permits>,
     was_idle: bool,
     /// True if a statement may be running.
     is_statement_running: bool,
@@ -189,7 +227,11 @@ impl Lease {
     /// Returns the connection to the pool if `is_reusable` is true, and closes it otherwise.
     pub(super) fn finish(mut self, is_reusable: bool) {
         self.is_statement_running = false;
-        if is_reusable && let Some(connection) = self.connection.take() {
+        let is_spare = self.permits.as_ref().is_some_and(|permits| permits.admission.is_none());
+        if is_reusable
+            && !is_spare
+            && let Some(connection) = self.connection.take()
+        {
             self.connection = self.pool.give_back(connection);
         }
     }

@@ -84,6 +84,52 @@ impl Report {
         }
     }
 
+    /// Returns the category of an error that has arrived at `stage`.
+    pub(super) fn category(&self, stage: Stage) -> ErrorCategory {
+        if let Some(category) = self.login_refused_by_pooler(stage) {
+            return category;
+        }
+        if self.ends_connection {
+            ErrorCategory::ServerDown
+        } else {
+            ErrorCategory::from_code(&self.code)
+        }
+    }
+
+    /// Returns true if the error may mean an unknown database as well as a server that was lost.
+    pub(super) fn is_vague(&self) -> bool {
+        !self.is_from_server && self.message == POOLER_VAGUE_MESSAGE
+    }
+
+    /// Returns the mistake for which a pooler has refused a login, or None for any other error.
+    ///
+    /// PgBouncer has one code for mistakes and outages, so only its message tells them apart. An unknown
+    /// message counts as an outage, because a caller can wait for that to end.
+    fn login_refused_by_pooler(&self, stage: Stage) -> Option<ErrorCategory> {
+        if self.is_from_server || self.code != SqlState::PROTOCOL_VIOLATION {
+            return None;
+        }
+        // If the pooler's own login fails, a client that it has accepted learns of that at its next statement.
+        let message = match self.message.strip_prefix(POOLER_CACHED_ERROR) {
+            Some(cached) => cached,
+            None if stage == Stage::Connecting => &self.message,
+            None => return None,
+        };
+        let has = |part: &str| message.contains(part);
+        let is_missing = |object: &str| message.starts_with(object) && has("does not exist");
+        if has("no such database") || is_missing("database ") || message == POOLER_VAGUE_MESSAGE {
+            Some(ErrorCategory::NoDatabase)
+        } else if is_missing("role ") || POOLER_LOGIN_MESSAGES.into_iter().any(has) {
+            Some(ErrorCategory::WrongLogin)
+        } else if has("permission denied for database") {
+            Some(ErrorCategory::NoPrivilege)
+        } else if has("SSL required") || has("TLS connection required") {
+            Some(ErrorCategory::NeedsTls)
+        } else {
+            None
+        }
+    }
+
     /// Returns true if this error proves that the failed statement has written nothing.
     pub(super) fn proves_no_effect(&self, stage: Stage) -> bool {
         let code = self.code.code();
@@ -129,6 +175,8 @@ pub(super) enum ErrorCategory {
     ReadOnly,
     /// The role or its password is wrong.
     WrongLogin,
+    /// A pooler accepts only encrypted connections.
+    NeedsTls,
     /// The database does not exist.
     NoDatabase,
     /// The role lacks a privilege.
@@ -191,6 +239,26 @@ impl ErrorCategory {
 const POOLER_WAITING_MESSAGES: [&str; 3] =
     ["client_idle_timeout", "query_wait_timeout", "server login has been failing"];
 
+/// PgBouncer's error for an unknown database with `auth_type = any`, and for an `auth_query` that has failed.
+const POOLER_VAGUE_MESSAGE: &str = "bouncer config error";
+
+/// Start of the error with which newer versions of PgBouncer repeat the reason of their last failed login.
+const POOLER_CACHED_ERROR: &str = "server login has been failing, cached error: ";
+
+/// Parts of the errors for a wrong user or password: those of PgBouncer, and those that it has from the server.
+const POOLER_LOGIN_MESSAGES: [&str; 10] = [
+    "authentication failed",
+    "no such user",
+    "login rejected",
+    "no authentication method is found",
+    "empty password",
+    "certificate required",
+    "wrong password type",
+    "no pg_hba.conf entry",
+    "pg_hba.conf rejects",
+    "is not permitted to log in",
+];
+
 /// SQLSTATE codes for tests.
 #[cfg(test)]
 pub(super) mod codes {
@@ -232,6 +300,44 @@ mod tests {
         assert!(!error(COMPLETION_UNKNOWN).proves_no_effect(Stage::Responding));
         assert!(!error(CONNECTION_FAILURE).proves_no_effect(Stage::Responding));
         assert!(!fatal(PROTOCOL_VIOLATION).proves_no_effect(Stage::Sent));
+    }
+
+    #[test]
+    fn message_of_a_pooler_tells_a_wrong_login_from_an_outage() {
+        use ErrorCategory::{NeedsTls, NoDatabase, NoPrivilege, ServerDown, WrongLogin};
+        let report = |message: String, stage| Report {
+            code: SqlState::PROTOCOL_VIOLATION,
+            message,
+            ends_connection: stage != Stage::Connecting,
+            is_from_server: false,
+        };
+        for (message, expected) in [
+            ("certificate authentication failed", WrongLogin),
+            ("password authentication failed for user \"app\"", WrongLogin),
+            ("role \"app\" is not permitted to log in", WrongLogin),
+            ("server login failed: wrong password type", WrongLogin),
+            ("database \"shop\" does not exist", NoDatabase),
+            ("permission denied for database \"shop\"", NoPrivilege),
+            ("SSL required", NeedsTls),
+            ("connect failed", ServerDown),
+            ("client_login_timeout (server down)", ServerDown),
+            ("no more connections allowed (max_client_conn)", ServerDown),
+            ("database \"shop\" is disabled", ServerDown),
+            ("the database system is starting up", ServerDown),
+            ("too many connections for role \"app\"", ServerDown),
+            ("server login has been failing, try again later (server_login_retry)", ServerDown),
+        ] {
+            let at_login = report(message.to_owned(), Stage::Connecting);
+            assert_eq!(at_login.category(Stage::Connecting), expected, "{message}");
+
+            let cached = report(format!("{POOLER_CACHED_ERROR}{message}"), Stage::Sent);
+            assert_eq!(cached.category(Stage::Sent), expected, "{message}");
+            assert!(cached.proves_no_effect(Stage::Sent), "{message}");
+
+            // Any other error may follow a commit, and a mistake of the configuration must not.
+            let later = report(message.to_owned(), Stage::Sent);
+            assert_eq!(later.category(Stage::Sent), ServerDown, "{message}");
+        }
     }
 
     #[test]

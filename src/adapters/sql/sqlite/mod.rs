@@ -397,7 +397,14 @@ impl SqliteTable {
         match self.database.check_table(&self.info.names, self.versions.as_ref()).await {
             // The table is still usable, so there is no better explanation.
             Ok(Some(_)) => Err(error),
-            Ok(None) => Err(self.database.missing_table(&self.info.names, self.versions.as_ref())),
+            Ok(None) => {
+                let database = self.database.opener().name();
+                Err(self.info.names.dropped_table(
+                    Dialect::Sqlite,
+                    &database,
+                    self.versions.as_ref(),
+                ))
+            }
             Err(reason) => Err(reason),
         }
     }

@@ -448,11 +448,13 @@ impl State {
             }
             // The other details could name a write, which the lock resolves itself.
             (Obstacle::Failure, Some(error)) if error.outcome() == Some(Outcome::Unknown) => {
-                let plain = Error::new(error.kind(), error.message());
-                match error.detail("reason") {
-                    Some(reason) => plain.with_detail("reason", reason.clone()),
-                    None => plain,
+                let mut plain = Error::new(error.kind(), error.message());
+                for name in ["reason", "sqlstate"] {
+                    if let Some(value) = error.detail(name) {
+                        plain = plain.with_detail(name, value.clone());
+                    }
                 }
+                plain
             }
             (Obstacle::Failure, Some(error)) => error.clone(),
             (Obstacle::Failure, None) => Error::timeout("the store did not answer in time"),

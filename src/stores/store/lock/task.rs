@@ -8,8 +8,8 @@ use tokio::time::{sleep, timeout};
 
 use super::{LockOptions, Shared};
 #[cfg(feature = "sql")]
-use crate::adapters::sql::lanes::Lane;
-use crate::core::lock::{Answer, End, Obstacle, Phase, Proof, Request};
+use crate::adapters::sql::lanes::{Lane, with_patience};
+use crate::core::lock::{Answer, End, Obstacle, Patience, Phase, Proof, Request};
 use crate::core::types::clock::Clock as _;
 #[cfg(feature = "sql")]
 use crate::core::types::entry::Condition;
@@ -91,6 +91,7 @@ impl Task {
         let mut value = Value::from(self.shared.name());
         let witness = self.store.witness().filter(|_| !self.options.keep_after_crash);
         let mut has_warned = false;
+        let mut patience = Patience::default();
         loop {
             let request = self.shared.wait_for(|state, now_ms| state.holder.poll(now_ms)).await;
             if matches!(request, Request::Put(_)) && !self.shared.state.borrow().holder.has_entry()
@@ -98,12 +99,18 @@ impl Task {
                 let label = witness.and_then(|witness| witness.label(self.options.has_job));
                 value = (self.ticket.claim(self.shared.name()) + &label.unwrap_or_default()).into();
             }
-            let read_since_ms = (request == Request::Read).then(|| self.shared.now_ms());
+            let sent_ms = self.shared.now_ms();
             let call = self.call(request, &value, in_doubt.as_ref());
             #[cfg(feature = "sql")]
-            let call = self.in_lane(request, call);
+            let call = self.in_lane(request, patience, call);
             let mut result = call.await;
-            let read_ms = read_since_ms.map(|it| self.shared.now_ms().saturating_sub(it));
+            let length_ms = self.shared.now_ms().saturating_sub(sent_ms);
+            let is_overdue =
+                patience.record(&self.shared.state.borrow().holder, request, length_ms);
+            // Only an SQL store abandons calls. The others find a working connection themselves.
+            let is_abandoned = is_overdue
+                && self.store.backend() == Backend::Sql
+                && result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Timeout);
             let proof = self.prove(&mut result, &value).await;
             let (answer, entry, error) = match result {
                 Ok((answer, entry)) => (answer, entry, None),
@@ -121,10 +128,14 @@ impl Task {
                     state.error = error;
                 }
                 state.meets_data = entry.as_ref().is_some_and(|it| lock_value(it).is_none());
-                state.holder.answer_with_proof(now_ms, answer, proof);
+                match is_abandoned {
+                    true => state.holder.answer_after_silence(now_ms, answer),
+                    false => state.holder.answer_with_proof(now_ms, answer, proof),
+                }
             });
             has_warned = has_warned || self.warn_of_obstacle();
             if entry.is_some() || matches!(answer, Answer::Absent | Answer::Deleted) {
+                let read_ms = (request == Request::Read).then_some(length_ms);
                 self.ticket.report(entry.as_ref(), read_ms);
             }
             // A memory store answers at once, so nothing else would make this loop yield.
@@ -173,7 +184,7 @@ impl Task {
         true
     }
 
-    /// Lets the calls that keep a lock in an SQL store pass all others.
+    /// Lets the calls that keep a lock in an SQL store pass all others, and limits their wait for an answer.
     ///
     /// Many holders look at their entries all the time, so all calls pass such a read. But a holder
     /// makes one call at a time, and gives the read up for its renewal.
@@ -181,14 +192,14 @@ impl Task {
     async fn in_lane<T>(
         &self,
         request: Request,
+        patience: Patience,
         call: impl Future<Output = Result<T>>,
     ) -> Result<T> {
         let now_ms = self.shared.now_ms();
-        let (phase, patience_ms) = {
-            let holder = &self.shared.state.borrow().holder;
-            (holder.phase(now_ms), holder.patience_for_read_ms(now_ms))
-        };
-        match (request, patience_ms, phase) {
+        let holder = self.shared.state.borrow().holder;
+        let patience = patience.for_request_ms(&holder, request).map(Duration::from_millis);
+        let call = with_patience(patience, call);
+        match (request, holder.patience_for_read_ms(now_ms), holder.phase(now_ms)) {
             _ if self.store.backend() != Backend::Sql => call.await,
             (Request::Read, Some(ms), _) => {
                 let call = Lane::Polling.scope(call);
