@@ -342,7 +342,11 @@ impl Default for Table {
 
 impl PartialEq for Table {
     fn eq(&self, other: &Self) -> bool {
-        self.contents() == other.contents()
+        match (self.encoding(), other.encoding()) {
+            // Equal tables have equal encodings, so two packed ones stay packed.
+            (Some(own), Some(others)) => own == others,
+            _ => self.contents() == other.contents(),
+        }
     }
 }
 

@@ -362,12 +362,11 @@ impl Item {
 
 /// Returns a value as JSON without tagged objects, or an error if it has no such form.
 fn plain_json(value: &Value, shape: &Shape) -> Result<Bytes> {
-    if *shape != Shape::Implied {
-        let text = String::from_utf8(json::payload::encode_shaped(value, shape)?);
-        if let Some(text) = text.ok().filter(|text| !text.contains(r#"{"$plimsoll":""#)) {
-            return Ok(text.into());
-        }
+    let text = String::from_utf8(json::payload::encode_shaped(value, shape)?);
+    if let Some(text) = text.ok().filter(|text| !text.contains(r#"{"$plimsoll":""#)) {
+        return Ok(text.into());
     }
+    // Without its shape, the value may still have a plain form, such as a list with holes.
     Ok(json::to_text("value", value)?.into())
 }
 
