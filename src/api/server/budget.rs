@@ -6,7 +6,7 @@
 //!
 //! A write that has arrived needs further memory, for its parser and for the copies of its values. That
 //! comes from a second pool, for which writes wait in turn. In one pool, the bodies of many writes would
-//! leave none of them the room to go on.
+//! leave none of them the room to go on. A list of an SQL store uses that pool too, for the rows of its page.
 //!
 //! Values pass through the server packed, so a call needs a small multiple of its size on the wire.
 //! That is why the largest valid request and response fit even into the smallest budget.
@@ -22,8 +22,9 @@ use tokio::time::{Instant, timeout};
 
 use crate::core::types::error::{Error, ErrorKind, Result};
 use crate::core::types::limits::{
-    CONNECTIONS_MAX, SERVER_BUFFER_BYTES_MAX, SERVER_WATCHES_MAX, VALUE_BYTES_MAX,
+    CONNECTIONS_MAX, PAGE_BYTES_MAX, SERVER_BUFFER_BYTES_MAX, SERVER_WATCHES_MAX, VALUE_BYTES_MAX,
 };
+use crate::stores::store::Backend;
 
 /// Memory of the process for each byte of the budget. The quota leaves half of a small node's memory free.
 const MEMORY_PER_BUDGET_BYTE: u64 = 8;
@@ -34,7 +35,10 @@ const BUDGET_BYTES_MIN: usize = 2 * PARSER_BYTES_MAX;
 /// Smallest share of a connection, in bytes. It fits the largest request before and after decompression.
 const CONNECTION_BYTES_MIN: usize = 20 << 20;
 
-/// Time for which a write waits for its memory.
+/// Memory for the rows of a page while a database sends them, in bytes. The smallest pool fits one page.
+const SQL_PAGE_BYTES: usize = 2 * PAGE_BYTES_MAX;
+
+/// Time for which a call waits for memory from the pool for writes.
 const WRITE_WAIT: Duration = Duration::from_secs(4);
 
 /// Most memory of a parser for each byte of its input. The float `0e0,` takes nine bytes, in a growing buffer.
@@ -153,13 +157,27 @@ impl Budget {
         if bytes <= SMALL_BYTES {
             return Ok(WriteMemory { bytes: None, request_bytes });
         }
+        Ok(WriteMemory { bytes: Some(self.wait_for_pool(bytes).await?), request_bytes })
+    }
+
+    /// Waits for the memory of a page that is still to be read. Only an SQL store needs any.
+    ///
+    /// The pages of the other stores share their values with the store.
+    pub async fn reserve_for_page(&self, store: Backend) -> Result<Option<SemaphorePermit<'_>>> {
+        if store != Backend::Sql {
+            return Ok(None);
+        }
+        self.wait_for_pool(SQL_PAGE_BYTES).await.map(Some)
+    }
+
+    async fn wait_for_pool(&self, bytes: usize) -> Result<SemaphorePermit<'_>> {
         let waiting = timeout(WRITE_WAIT, self.server.write_bytes.acquire_many(bytes as u32));
         let Ok(permit) = waiting.await else {
             let limit = self.server.bytes_max / 2;
-            let message = format!("the server holds {limit} bytes for running writes; retry later");
+            let message = format!("the server holds {limit} bytes for running calls; retry later");
             return Err(Error::new(ErrorKind::RateLimited, message).with_detail("limit", limit));
         };
-        Ok(WriteMemory { bytes: Some(permit.expect("the pool is never closed")), request_bytes })
+        Ok(permit.expect("the pool is never closed"))
     }
 
     pub fn buffer(self: &Arc<Self>) -> Buffer {

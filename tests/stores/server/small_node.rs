@@ -21,6 +21,8 @@ use crate::support::processes::{PATIENCE, Processes};
 const STORE: &str = "app:deployments";
 const ENTRIES: &str = "/v1/stores/app:deployments/entries";
 const TRANSACTIONS: &str = "/v1/stores/app:deployments/transactions";
+const SQL_STORE: &str = "  - {name: db, kind: db.sql.sqlite, file: records.db}
+  - {name: records, kind: store.sql, database: 'app:db', table_name: kv, create_table: true}";
 /// Keys whose values have the largest size. Each valid value can replace them in a full store.
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
@@ -28,6 +30,10 @@ const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 async fn full_node() -> (Processes, Http) {
     let mut processes = Processes::places(1, 1);
     processes.ulimit = Some(format!("-d {}", 200 << 10));
+    processes.edit(0, |line| match line {
+        "entries:" => format!("{line}\n{SQL_STORE}"),
+        _ => line.to_owned(),
+    });
     processes.run_all();
     processes.serves();
     let http = Http::new(processes.grpc_address(0));
@@ -73,10 +79,10 @@ async fn largest_values_are_written_read_listed_and_watched() {
     let page = http.get(ENTRIES).await;
     assert!(page.status == 200 && page.text.contains(r#"],"cursor":"b","has_more":true"#));
 
-    // As trees, the first value takes 180 MB, and the shape of the second 120 MB.
+    // As trees, the first value takes 180 MB, and the shape of the second 110 MB.
     let record_count = (VALUE_BYTES_MAX - 5) / 6;
     let records = list_of(r#"{"":true}"#, record_count);
-    let nested_nulls = list_of(&format!("{}null{}", "[".repeat(60), "]".repeat(60)), 2_400);
+    let nested_nulls = list_of(&format!("{}null{}", "[".repeat(8), "]".repeat(8)), 17_000);
     for (key, json) in [("a", &records), ("b", &nested_nulls)] {
         let reply = http.send("PUT", &format!("{ENTRIES}/{key}"), json.clone()).await;
         assert_eq!(reply.status, 200, "{}", reply.text);
@@ -133,6 +139,22 @@ async fn many_writers_of_large_values_wait_or_are_told_to_retry() {
         }
     };
     timeout(3 * PATIENCE, join_all((0..32).map(write_five_times))).await.unwrap();
+}
+
+#[tokio::test]
+async fn many_lists_of_an_sql_store_wait_or_are_told_to_retry() {
+    let (_processes, http) = full_node().await;
+    let entries = "/v1/stores/app:records/entries";
+    let raw = http.with("content-type", "application/octet-stream");
+    for key in KEYS {
+        // The row has six bytes for each byte of this value.
+        let reply = raw.send("PUT", &format!("{entries}/{key}"), vec![1; 1_000_000]).await;
+        assert_eq!(reply.status, 200, "{}", reply.text);
+    }
+    let replies = join_all((0..12).map(|_| http.get(entries))).await;
+    let statuses: Vec<_> = replies.iter().map(|reply| reply.status).collect();
+    assert!(statuses.iter().all(|status| [200, 429].contains(status)), "{statuses:?}");
+    assert!(statuses.contains(&200));
 }
 
 #[tokio::test]

@@ -111,7 +111,9 @@ impl Call<'_> {
     async fn list(&self) -> Reply {
         let proto::ListRequest { store, prefix, after, limit } = wire::decode(self.message)?;
         let query = ListQuery::new().prefix(prefix).after(after).limit(limit as usize);
-        let read = self.caller.store(&store).await?.read_page(&query).await?;
+        let store = self.caller.store(&store).await?;
+        let _memory = self.budget.reserve_for_page(store.backend()).await?;
+        let read = store.read_page(&query).await?;
         let response = self.reply_with(|buffer| write_page(buffer, &read.found))?;
         Ok(with_position(response, read.position))
     }

@@ -103,7 +103,9 @@ impl Call<'_> {
     async fn list(&self, store: &str) -> Reply {
         let [prefix, after, limit] = self.input.parameters(["prefix", "after", "limit"])?;
         let query = ListQuery::new().limit(limit.number()?).prefix(prefix.bytes).after(after.bytes);
-        let read = self.caller.store(store).await?.read_page(&query).await?;
+        let store = self.caller.store(store).await?;
+        let _memory = self.budget.reserve_for_page(store.backend()).await?;
+        let read = store.read_page(&query).await?;
         let response = match self.conditions()?.answer_read(None) {
             Some(answer) => answer,
             None => whole_response(StatusCode::OK, JSON, output::page(&read, self.budget)?),

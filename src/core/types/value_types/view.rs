@@ -152,15 +152,33 @@ impl<'a> Cursor<'a> {
         let array_length = self.valid_count();
         let array = self.rest();
         for _ in 0..array_length {
-            self.valid_value();
+            self.skip();
         }
         let pair_count = self.valid_count();
         let pairs = self.rest();
-        for _ in 0..pair_count {
-            self.valid_scalar();
-            self.valid_value();
+        for _ in 0..2 * pair_count {
+            self.skip();
         }
         View::Table(TableView { array_length, array, pair_count, pairs })
+    }
+
+    /// Moves past a key or a value of a valid encoding.
+    ///
+    /// An encoder skips each part once for each table around it, so this decodes as little as it can.
+    #[inline]
+    fn skip(&mut self) {
+        let tag = self.bytes[self.offset];
+        if tag == TAG_TABLE {
+            self.valid_value();
+            return;
+        }
+        self.offset += 1;
+        match tag {
+            TAG_INTEGER => _ = varint_at(self.bytes, &mut self.offset),
+            TAG_FLOAT => self.offset += size_of::<f64>(),
+            TAG_STRING => _ = self.string("a string"),
+            _ => {}
+        }
     }
 }
 
