@@ -94,6 +94,20 @@ unsafe impl GlobalAlloc for Allocator {
 #[cfg_attr(not(target_vendor = "apple"), unsafe(link_section = ".init_array"))]
 static BEFORE_MAIN: extern "C" fn() = plimsoll::cli::capture_inherited;
 
+/// Makes glibc return each large block to the system when it is freed.
+///
+/// By default, glibc keeps ever larger blocks for reuse, and keeps them for each thread. A member with
+/// 200 MiB could then lack the memory for a snapshot, although it uses less than 60 MiB.
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[allow(unsafe_code, reason = "no other thread runs yet")]
+fn keep_no_large_blocks() {
+    // Under `ulimit`, glibc also has the blocks of mimalloc, such as large values.
+    let large_bytes = if *HAS_ULIMIT { 256 << 10 } else { LARGE_BYTES };
+    unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, large_bytes as libc::c_int) };
+}
+
 fn main() -> ExitCode {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    keep_no_large_blocks();
     plimsoll::cli::main()
 }
