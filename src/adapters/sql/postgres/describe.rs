@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::access::{Parameter, Query, run_query};
 use super::connection::column;
 use super::pool::Pool;
-use super::statements::{PayloadType, Statements};
+use super::statements::{Indexes, PayloadType, Statements};
 use crate::adapters::sql::schema::{
     ColumnDescription, ColumnType, KeyLimit, RelationKind, TableDescription, TableNames,
 };
@@ -78,17 +78,6 @@ pub(super) struct TableDefinition {
     /// True if commits to the table survive a crash of the server.
     pub(super) is_durable: bool,
     pub(super) indexes: Indexes,
-}
-
-/// Indexes that pages and cleanups can walk.
-#[derive(Clone, Debug)]
-pub(super) struct Indexes {
-    /// Bytewise collation of an index of the keys, or "C" if there is no such index.
-    ///
-    /// A statement can only use an index whose collation it names, even if another one sorts alike.
-    pub(super) key_collation: String,
-    /// True if an index starts with the deadlines.
-    pub(super) has_deadlines: bool,
 }
 
 /// Returns the definition of a table, or None if the table does not exist.

@@ -17,7 +17,6 @@
 
 use std::sync::Arc;
 
-use super::describe::Indexes;
 use crate::adapters::sql::SqlClock;
 use crate::adapters::sql::range::KeyRange;
 use crate::adapters::sql::schema::TableNames;
@@ -26,6 +25,17 @@ use crate::adapters::sql::versions::version_columns;
 use crate::core::types::limits::{
     KEY_BYTES_MAX, PAGE_BYTES_MAX, PAYLOAD_BYTES_MAX, REMOVALS_MAX, TTL_MS_MAX,
 };
+
+/// Indexes that pages and cleanups can walk.
+#[derive(Clone, Debug)]
+pub(super) struct Indexes {
+    /// Bytewise collation of an index of the keys, or "C" if there is no such index.
+    ///
+    /// A statement can only use an index whose collation it names, even if another one sorts alike.
+    pub(super) key_collation: String,
+    /// True if an index starts with the deadlines.
+    pub(super) has_deadlines: bool,
+}
 
 /// Maximum size of the JSON payloads that the server sends for one page, exceeded by one row at most.
 ///
