@@ -42,8 +42,9 @@ pub async fn run(args: RunArgs) -> Exit {
     };
     if args.passes_folder_to_script {
         output::warning(
-            "--folder after the script goes to the script, and does not choose the stores; write it before the \
-             script to open that folder, or write -- before it to pass it on without this warning",
+            "--folder after the script goes to the script, and so do all later words, even --sandbox. It does not \
+             choose the stores; write it before the script to open that folder, or write -- before it to pass \
+             it on without this warning",
         );
     }
     let engine = match open(&args.config).await {

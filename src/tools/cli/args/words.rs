@@ -149,9 +149,14 @@ fn is_repeatable(option: &Arg) -> bool {
 
 const RUN: &str = "run";
 
-/// Options of `run` that require another option, each with the required one.
-const REQUIRED_OPTIONS: [(&str, &str); 4] =
-    [("memory", "sandbox"), ("time", "sandbox"), ("actor-group", "actor"), ("actor-meta", "actor")];
+/// Options of `run` that mean nothing without another option, each with that one.
+const REQUIRED_OPTIONS: [(&str, &str); 5] = [
+    ("memory", "sandbox"),
+    ("time", "sandbox"),
+    ("actor-group", "actor"),
+    ("actor-meta", "actor"),
+    ("skip-foreign-kinds", "config"),
+];
 
 #[cfg(test)]
 mod tests {
