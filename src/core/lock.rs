@@ -10,8 +10,9 @@
 //!
 //! A holder that waits replaces the entry of another one only with the [`Proof`] that it is abandoned.
 //!
-//! A connection can go silent while new ones work. `Patience` says when a driver abandons a call. An
-//! abandoned write may still take effect, so its answer is [`Answer::Unknown`].
+//! A connection can go silent while new ones work. `Patience` says when a driver checks for that. It
+//! abandons only a call whose connection proves to be silent. An abandoned write may still take effect,
+//! so its answer is [`Answer::Unknown`].
 //!
 //! A driver sends each [`Request`] of [`Holder::poll`] to the store, and passes in the [`Answer`].
 //! It polls again after every input, and at [`Holder::wake_at`]. All times are milliseconds on the
@@ -463,11 +464,11 @@ impl Holder {
     }
 }
 
-/// Time for which a holder waits for the answer on a connection, before it tries a new one.
+/// Time for which a holder waits for an answer, before its driver checks whether the connection is silent.
 ///
-/// A silent connection looks like a slow store. So a call is abandoned early only if the last call of its
-/// kind was quick, and the next attempt gets all the time that a write may take. A renewal is due after a
-/// third of the TTL, and the two attempts take a sixth and a half, so both fit.
+/// The check costs a new connection, which a slow store should be spared. So it comes early only if the last
+/// call of its kind was quick, and otherwise after all the time that a write may usually take. A renewal is
+/// due after a third of the TTL, and the two waits take a sixth and a half, so both fit.
 #[cfg(feature = "store")]
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Patience {
@@ -482,7 +483,7 @@ impl Patience {
     /// Longest first wait. A release has little time whatever the TTL is, and may first wait for a read.
     const SHORT_MS_MAX: u64 = 2_000;
 
-    /// Returns the time to wait for the answer to a request, or None for as long as the store allows.
+    /// Returns the patience for a request, or None if the driver waits as long as the store allows.
     #[cfg(any(feature = "sql", test))]
     pub(crate) fn for_request_ms(self, holder: &Holder, request: Request) -> Option<u64> {
         let short_ms = Self::short_ms(holder);

@@ -2,8 +2,8 @@
 //!
 //! A renewal that waited behind a burst of writes would lose its lock. So each queue in front of a
 //! database has lanes. The lane belongs to the caller's task, because the layers between a lock
-//! and its table treat a renewal like any other put. So does the *patience* of a lock: the time for which
-//! it waits for the answer on a connection.
+//! and its table treat a renewal like any other put. So does the *patience* of a lock: the time after which
+//! it suspects that a connection is silent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ tokio::task_local! {
     static PATIENCE: Option<Duration>;
 }
 
-/// Runs a future whose statements are abandoned after this time without an answer.
+/// Runs a future whose statements are checked for silence after this time without an answer.
 ///
 /// The time in a queue does not count. SQLite has no connections that could go silent, and ignores it.
 pub(crate) fn with_patience<F: Future>(

@@ -138,6 +138,8 @@ struct Inner {
     /// Whether a retry can succeed. If None, the error's kind decides.
     retryable: Option<bool>,
     details: Details,
+    /// True if the call was abandoned on a silent connection, and a new connection works.
+    is_after_silence: bool,
 }
 
 impl Error {
@@ -150,6 +152,7 @@ impl Error {
             outcome: None,
             retryable: None,
             details: Details::new(),
+            is_after_silence: false,
         }))
     }
 
@@ -282,6 +285,19 @@ impl Error {
     #[must_use]
     pub fn detail(&self, name: &str) -> Option<&Value> {
         self.0.details.get(name)
+    }
+
+    /// Marks the error of a call that was abandoned on a silent connection.
+    #[cfg(feature = "sql")]
+    pub(crate) fn after_silence(mut self) -> Self {
+        self.0.is_after_silence = true;
+        self
+    }
+
+    /// Returns true if the call was abandoned on a silent connection, and a new connection works.
+    #[cfg(feature = "store")]
+    pub(crate) fn is_after_silence(&self) -> bool {
+        self.0.is_after_silence
     }
 
     /// Returns the error of a memory store that has no room for a write.

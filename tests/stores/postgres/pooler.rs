@@ -10,6 +10,7 @@ use plimsoll::error::{ErrorKind, Outcome};
 use plimsoll::sql::{Password, PoolOptions, PostgresDatabase, PostgresOptions};
 use plimsoll::store::{LockOptions, StoreHandle};
 
+use super::silence::{assert_kept, slow_down_renewal, take};
 use super::versions::open_with;
 use super::{Fixture, all_keys, ttl_ms};
 use crate::support::ports::free_port;
@@ -261,6 +262,24 @@ async fn timeout_cancels_a_statement_behind_pgbouncer() {
     }
     commit.await;
     assert_eq!(store.has("k").await, Ok(false));
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and pgbouncer"]
+async fn lock_is_kept_when_a_renewal_is_slow_behind_pgbouncer() {
+    // A login is quick in both cases. The question about the renewal waits for it, or passes it.
+    let run = async |servers: usize| {
+        let fixture = Fixture::empty();
+        let settings = format!("pool_mode = transaction\ndefault_pool_size = {servers}");
+        let pooler = PgBouncer::start(&fixture, &settings);
+        let options = PostgresOptions { port: pooler.port, ..fixture.postgres_options() };
+        let store = open_with(PostgresDatabase::open(options), fixture.options()).await.unwrap();
+        slow_down_renewal(&fixture);
+        let lock = take(&store).await;
+        assert_kept(&lock).await;
+        lock.release().await.unwrap();
+    };
+    tokio::join!(run(1), run(3));
 }
 
 #[tokio::test]

@@ -1,10 +1,10 @@
 //! Tests locks whose open connections go silent while new ones work, as behind a firewall that has
-//! forgotten them.
+//! forgotten them. A slow link and a slow server look alike at first, and must cost no lock either.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -27,6 +27,8 @@ struct Firewall {
     without_requests: AtomicUsize,
     /// Number of connections whose answers are held back.
     without_answers: AtomicUsize,
+    /// Delay of all data in each direction, in milliseconds.
+    delay_ms: AtomicU64,
 }
 
 impl Firewall {
@@ -43,9 +45,11 @@ impl Firewall {
                 let number = shared.opened.fetch_add(1, Ordering::SeqCst);
                 let (from, to) = (client.try_clone().unwrap(), server.try_clone().unwrap());
                 let (requests, answers) = (Arc::clone(&shared), Arc::clone(&shared));
-                std::thread::spawn(move || forward(from, to, number, &requests.without_requests));
                 std::thread::spawn(move || {
-                    forward(server, client, number, &answers.without_answers)
+                    forward(from, to, number, &requests.without_requests, &requests.delay_ms)
+                });
+                std::thread::spawn(move || {
+                    forward(server, client, number, &answers.without_answers, &answers.delay_ms)
                 });
             }
         });
@@ -74,10 +78,17 @@ impl Firewall {
     }
 }
 
-fn forward(mut from: TcpStream, mut to: TcpStream, number: usize, held: &AtomicUsize) {
+fn forward(
+    mut from: TcpStream,
+    mut to: TcpStream,
+    number: usize,
+    held: &AtomicUsize,
+    delay_ms: &AtomicU64,
+) {
     let mut buffer = [0; 8192];
     loop {
         let length = from.read(&mut buffer).unwrap_or(0);
+        std::thread::sleep(Duration::from_millis(delay_ms.load(Ordering::SeqCst)));
         while number < held.load(Ordering::SeqCst) {
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -88,12 +99,12 @@ fn forward(mut from: TcpStream, mut to: TcpStream, number: usize, held: &AtomicU
     }
 }
 
-async fn take(store: &StoreHandle) -> Lock {
+pub(super) async fn take(store: &StoreHandle) -> Lock {
     store.lock("lock", LockOptions::default().ttl(TTL)).await.unwrap()
 }
 
 /// Checks that the lock outlasts every renewal that was confirmed so far.
-async fn assert_kept(lock: &Lock) {
+pub(super) async fn assert_kept(lock: &Lock) {
     if let Ok(error) = timeout(TTL, lock.lost()).await {
         panic!("{error}");
     }
@@ -180,4 +191,80 @@ async fn lock_is_kept_when_writes_become_slow() {
     );
     assert_kept(&lock).await;
     lock.release().await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn lock_is_kept_when_the_link_becomes_slow() {
+    let run = async |is_pool_busy: bool| {
+        let fixture = Fixture::empty();
+        let (firewall, store) = Firewall::with_store(&fixture).await;
+        let lock = take(&store).await;
+        // A round trip is now longer than the patience, and a login takes most of the TTL.
+        firewall.delay_ms.store(550, Ordering::SeqCst);
+        // The renewal then gets a connection of the pool sooner than a new one.
+        for _ in 0..usize::from(is_pool_busy) * 4 * CONNECTIONS {
+            let store = store.clone();
+            tokio::spawn(async move { store.get("k").await });
+        }
+        assert_kept(&lock).await;
+        firewall.delay_ms.store(0, Ordering::SeqCst);
+        lock.release().await.unwrap();
+    };
+    tokio::join!(run(false), run(true));
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn lock_is_acquired_and_released_on_a_slow_link() {
+    let fixture = Fixture::empty();
+    let (firewall, store) = Firewall::with_store(&fixture).await;
+    let held = take(&store).await;
+    // A login now takes longer than `connect_timeout`, so only the open connections are of use.
+    firewall.delay_ms.store(900, Ordering::SeqCst);
+    let attempt = store.lock("other", LockOptions::default().ttl(TTL).wait(Duration::ZERO));
+    let (released, acquired) = tokio::join!(held.release(), attempt);
+    firewall.delay_ms.store(0, Ordering::SeqCst);
+    released.unwrap();
+    acquired.unwrap().release().await.unwrap();
+}
+
+/// Makes the next renewal take half of the TTL, and also its repetition. Only one of them fits.
+pub(super) fn slow_down_renewal(fixture: &Fixture) {
+    fixture.run(
+        "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql \
+             AS 'BEGIN PERFORM pg_sleep(3); RETURN NEW; END'; \
+         CREATE TRIGGER slow BEFORE UPDATE ON kv_store FOR EACH ROW \
+             WHEN (OLD.version = 1) EXECUTE FUNCTION slow()",
+    );
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn lock_is_kept_when_a_renewal_takes_half_of_the_ttl() {
+    let fixture = Fixture::empty();
+    let (firewall, store) = Firewall::with_store(&fixture).await;
+    slow_down_renewal(&fixture);
+    let lock = take(&store).await;
+    assert_eq!(lock.token(), 1);
+    let opened = firewall.opened.load(Ordering::SeqCst);
+    assert_kept(&lock).await;
+    lock.release().await.unwrap();
+    // The store has asked about the renewal once in each period of its patience.
+    assert!(firewall.opened.load(Ordering::SeqCst) <= opened + 3);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn single_attempt_ends_at_the_statement_timeout_of_a_blocked_write() {
+    let fixture = Fixture::empty();
+    open_with(fixture.database(), fixture.options()).await.unwrap();
+    let statement_timeout = TTL / 2;
+    let server = PostgresOptions { statement_timeout, ..fixture.postgres_options() };
+    let store = open_with(PostgresDatabase::open(server), fixture.options()).await.unwrap();
+    let commit = fixture.begin("SELECT FROM kv_store_revision FOR UPDATE").await;
+    // The timeout is no silence, so it earns no second attempt.
+    let attempt = store.lock("lock", LockOptions::default().ttl(TTL).wait(Duration::ZERO));
+    assert!(timeout(2 * statement_timeout, attempt).await.expect("in time").is_err());
+    commit.await;
 }

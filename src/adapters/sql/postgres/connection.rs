@@ -253,6 +253,13 @@ impl Connection {
         }
     }
 
+    /// Closes the connection without waiting for the server.
+    pub(super) fn abort(self) {
+        if let Some(driver) = self.driver {
+            driver.abort();
+        }
+    }
+
     /// Returns the token that cancels the running statement.
     pub(super) fn cancel_token(&self) -> CancelToken {
         self.client.cancel_token()

@@ -42,7 +42,7 @@ enum Cause {
     Canceled,
     /// The statement reached its timeout, and the server did not confirm the cancellation.
     NoResponse,
-    /// The caller's patience, which is this long, has ended without a response.
+    /// The connection was silent for this long, and the server does not run the statement.
     Abandoned(Duration),
     /// The server has committed, but its wait for a synchronous standby was canceled.
     Unconfirmed,
@@ -81,8 +81,8 @@ impl Failure {
     }
 
     /// Creates a failure for a statement whose caller no longer waits. It may still take effect.
-    pub(super) fn abandoned(patience: Duration) -> Self {
-        Self { cause: Cause::Abandoned(patience), stage: Stage::Sent }
+    pub(super) fn abandoned(silence: Duration) -> Self {
+        Self { cause: Cause::Abandoned(silence), stage: Stage::Sent }
     }
 
     /// Creates a failure for a commit that a failover may lose.
@@ -166,7 +166,9 @@ impl Failure {
     /// Returns true if the server seems to be down, silent or read-only, which affects all connections.
     pub(super) fn affects_other_connections(&self) -> bool {
         match &self.cause {
-            Cause::Lost(_) | Cause::NoResponse | Cause::Abandoned(_) => true,
+            Cause::Lost(_) | Cause::NoResponse => true,
+            // The idle connections are closed already, except for the replacement of the silent one.
+            Cause::Abandoned(_) => false,
             Cause::Server(report) => {
                 report.ends_connection
                     || ErrorCategory::from_code(&report.code) == ErrorCategory::ReadOnly
@@ -212,8 +214,8 @@ impl Failure {
             Cause::NoResponse => Error::timeout(format!(
                 "{database} did not answer within statement_timeout, nor to the cancellation"
             )),
-            Cause::Abandoned(patience) => {
-                Error::timeout(format!("{database} did not answer within {patience:?}"))
+            Cause::Abandoned(silence) => {
+                Error::timeout(format!("{database} did not answer within {silence:.1?}")).after_silence()
             }
         };
         if is_write && !has_no_effect { error.with_outcome(Outcome::Unknown) } else { error }

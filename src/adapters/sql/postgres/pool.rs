@@ -15,16 +15,17 @@
 //! 4. At most `max_open` calls of a lane have a connection or wait for the next one. The others wait in
 //!    front of the pool, where calls of other lanes pass them.
 //! 5. Statements on silent connections can fill the pool for a whole `statement_timeout`. A call that keeps
-//!    a lock then gets the *spare* connection, which is closed after that call.
+//!    a lock then gets the *spare* connection, unless the pool has one sooner. `access` also uses the spare
+//!    connection to detect silence. It is always new, and is closed after its use or replaces a silent one.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::connection::{Connection, Connector};
+use super::connection::{Answer, Connection, Connector, Typed};
 use super::failure::Failure;
 use super::options::PostgresOptions;
 use crate::adapters::sql::lanes::{Lane, LanePermits};
@@ -62,14 +63,19 @@ impl Pool {
 
     /// Returns an idle connection for one query, or opens a new one.
     ///
-    /// `patience` is the time that the caller will wait for the answer, if that is a lock.
+    /// `patience` is the time after which the caller suspects silence, if that is a lock.
     pub(super) async fn lease(
         self: &Arc<Self>,
         patience: Option<Duration>,
     ) -> Result<Lease, Failure> {
         let deadline = Instant::now() + self.options.connect_timeout;
-        let permits = timeout_at(deadline, self.wait_for_permits(patience));
-        let permits = permits.await.map_err(|_| self.exhausted_error())?;
+        let permits = tokio::select! {
+            biased;
+            permits = timeout_at(deadline, self.wait_for_permits()) => {
+                permits.map_err(|_| self.exhausted_error())?
+            }
+            spare = self.wait_for_spare(patience) => return Ok(spare),
+        };
         if self.is_closed.load(Ordering::Acquire) {
             return Err(self.closed_error().into());
         }
@@ -91,28 +97,51 @@ impl Pool {
         })
     }
 
-    async fn wait_for_permits(&self, patience: Option<Duration>) -> Permits {
-        let acquire = async |semaphore: Arc<Semaphore>| {
-            semaphore.acquire_owned().await.expect("the semaphores are never closed")
-        };
-        let regular = async {
-            let admission = acquire(self.admissions.current()).await;
-            let permit = acquire(Arc::clone(&self.permits)).await;
-            Permits { _permit: permit, admission: Some(admission) }
-        };
-        let Some(patience) = patience.filter(|_| Lane::current() == Lane::Urgent) else {
-            return regular.await;
-        };
-        let spare = async {
+    async fn wait_for_permits(&self) -> Permits {
+        let admission = acquire(self.admissions.current()).await;
+        let permit = acquire(Arc::clone(&self.permits)).await;
+        Permits { _permit: permit, admission: Some(admission) }
+    }
+
+    /// Returns the spare connection if the call keeps a lock and the connection works, and never otherwise.
+    async fn wait_for_spare(self: &Arc<Self>, patience: Option<Duration>) -> Lease {
+        if let Some(patience) = patience.filter(|_| Lane::current() == Lane::Urgent) {
             // A pool that is merely busy soon has a connection. Otherwise leave time to open one.
             sleep((patience / 4).min(self.options.connect_timeout / 2)).await;
-            Permits { _permit: acquire(Arc::clone(&self.spare_permit)).await, admission: None }
-        };
-        tokio::select! {
-            biased;
-            permits = regular => permits,
-            permits = spare => permits,
+            // A pooler accepts a login even if it has no server for the client, so try a statement.
+            if let Some(spare) = Box::pin(self.open_spare("SELECT", &[])).await
+                && !self.is_closed.load(Ordering::Acquire)
+            {
+                return spare.lease;
+            }
         }
+        std::future::pending().await
+    }
+
+    /// Waits until the spare connection is free, opens it, and runs a quick statement that only reads.
+    ///
+    /// Returns None after any failure, because the caller still waits for another connection.
+    pub(super) async fn open_spare(
+        self: &Arc<Self>,
+        text: &str,
+        parameters: &[&dyn Typed],
+    ) -> Option<Spare> {
+        let permit = acquire(Arc::clone(&self.spare_permit)).await;
+        let open = async {
+            let connection = self.connector().ok()?.connect().await.ok()?;
+            // The statement is not worth a cancellation, which would need another connection.
+            let mut lease = Lease {
+                pool: Arc::clone(self),
+                connection: Some(connection),
+                permits: Some(Permits { _permit: permit, admission: None }),
+                was_idle: false,
+                is_statement_running: false,
+            };
+            let sent = Instant::now();
+            let answer = lease.connection.as_mut()?.query(text, parameters).await.ok()?;
+            Some(Spare { lease, answer, round_trip: sent.elapsed() })
+        };
+        timeout(self.options.connect_timeout, open).await.ok()?
     }
 
     /// Returns the connector, which opens connections and cancels statements.
@@ -194,6 +223,18 @@ impl Pool {
     }
 }
 
+async fn acquire(semaphore: Arc<Semaphore>) -> OwnedSemaphorePermit {
+    semaphore.acquire_owned().await.expect("the semaphores are never closed")
+}
+
+/// Spare connection that has answered its first statement.
+pub(super) struct Spare {
+    pub(super) lease: Lease,
+    pub(super) answer: Answer,
+    /// Time that the answer has taken.
+    pub(super) round_trip: Duration,
+}
+
 /// Right to have one connection open.
 struct Permits {
     _permit: OwnedSemaphorePermit,
@@ -222,6 +263,14 @@ impl Lease {
     /// Returns true if the connection was taken from the idle ones instead of newly opened.
     pub(super) fn was_idle(&self) -> bool {
         self.was_idle
+    }
+
+    /// Closes a silent connection, and takes over the connection of the spare lease.
+    ///
+    /// The server does not run the silent connection's statement, so there is nothing to cancel.
+    pub(super) fn replace_connection(&mut self, mut spare: Self) {
+        let silent = std::mem::replace(&mut self.connection, spare.connection.take());
+        silent.expect("put back only by finish").abort();
     }
 
     /// Returns the connection to the pool if `is_reusable` is true, and closes it otherwise.

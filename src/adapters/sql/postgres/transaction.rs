@@ -78,8 +78,15 @@ pub(super) struct BoundTransaction {
 }
 
 impl BoundTransaction {
-    pub(super) async fn run(&self, connection: &mut Connection) -> Result<Answer, Failure> {
-        let reply = connection.run_script(&self.script()).await?.reply.ok_or_else(empty_counter)?;
+    /// Runs the transaction. `label` is empty, or a comment that precedes the SQL.
+    pub(super) async fn run(
+        &self,
+        connection: &mut Connection,
+        label: &str,
+    ) -> Result<Answer, Failure> {
+        let mut script = self.script();
+        script.insert_str(0, label);
+        let reply = connection.run_script(&script).await?.reply.ok_or_else(empty_counter)?;
         self.turns.answered.fetch_add(1, Ordering::Relaxed);
 
         let disagreement = || {

@@ -107,10 +107,7 @@ impl Task {
             let length_ms = self.shared.now_ms().saturating_sub(sent_ms);
             let is_overdue =
                 patience.record(&self.shared.state.borrow().holder, request, length_ms);
-            // Only an SQL store abandons calls. The others find a working connection themselves.
-            let is_abandoned = is_overdue
-                && self.store.backend() == Backend::Sql
-                && result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Timeout);
+            let is_abandoned = is_overdue && result.as_ref().is_err_and(Error::is_after_silence);
             let proof = self.prove(&mut result, &value).await;
             let (answer, entry, error) = match result {
                 Ok((answer, entry)) => (answer, entry, None),
@@ -184,7 +181,7 @@ impl Task {
         true
     }
 
-    /// Lets the calls that keep a lock in an SQL store pass all others, and limits their wait for an answer.
+    /// Lets the calls that keep a lock in an SQL store pass all others, and gives them their patience.
     ///
     /// Many holders look at their entries all the time, so all calls pass such a read. But a holder
     /// makes one call at a time, and gives the read up for its renewal.
