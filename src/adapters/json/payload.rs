@@ -64,7 +64,7 @@ const BINARY_MARK: &str = "binary";
 /// Returns the JSON of a value.
 ///
 /// # Errors
-/// `INVALID` if the value is over a limit, as in [`Encoded::new`].
+/// `INVALID` if the value is over a limit, as in [`Encoded::new`](crate::value::Encoded::new).
 pub fn encode(value: &Value) -> Result<Vec<u8>> {
     let payload = encode_shaped(value, &Shape::Implied)?;
     debug_assert!(payload.len() <= PAYLOAD_BYTES_MAX, "an expansion beyond eleven times");
@@ -110,7 +110,7 @@ pub fn decode_attached(payload: &str, attachments: &[Bytes]) -> Result<(Value, S
 /// are written without exponents, as PostgreSQL prints them.
 ///
 /// # Errors
-/// `INVALID` if the value is over a limit, as in [`Encoded::new`], or if its JSON is longer than
+/// `INVALID` if the value is over a limit, as in [`Encoded::new`](crate::value::Encoded::new), or if its JSON is longer than
 /// [`PAYLOAD_BYTES_MAX`] once all floats are written without exponents.
 pub fn encode_jsonb(value: &Value) -> Result<Vec<u8>> {
     encode_shaped_jsonb(value, &Shape::Implied)

@@ -200,4 +200,12 @@ async fn oversized_requests_get_an_error_and_the_node_lives_on() {
         }
     }
     assert_eq!(http.send("PUT", &path, "1").await.status, 200, "{}", processes.logs());
+
+    // The allocator must not keep the buffers, or the node would lack that memory for a snapshot.
+    processes.wait(PATIENCE, || {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", processes.id(0))).unwrap();
+        let size = status.lines().find_map(|line| line.strip_prefix("VmData:")).unwrap();
+        let kib: usize = size.trim_end_matches("kB").trim().parse().unwrap();
+        if kib < 80 << 10 { Ok(()) } else { Err(format!("the node keeps {kib} KiB")) }
+    });
 }
