@@ -15,6 +15,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 
 ROUNDS = 5
 PAGE = 1000
@@ -30,23 +31,23 @@ entries:
 """
 
 
-def run(*command, **options):
-    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, **options).stdout
+def run(*command: str, input: str | None = None, user: str | None = None) -> str:
+    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, input=input, user=user).stdout
 
 
-def sql(text):
+def sql(text: str) -> str:
     login = ["-h", os.getcwd(), "-U", "app", "postgres"]
     return run(f"{BINARIES}/psql", "-XAtq", "-v", "ON_ERROR_STOP=1", *login, input=text).strip()
 
 
-def rows_read():
+def rows_read() -> int:
     # A server process reports its statistics as it ends.
     while sql("SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'") != "1":
         time.sleep(0.05)
     return int(sql("SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_user_tables WHERE relname = 'kv'"))
 
 
-def measure(work):
+def measure(work: Callable[[], object]) -> tuple[int, float]:
     """Returns the rows that the server reads for the work, and its milliseconds."""
     before = rows_read()
     sql("SELECT pg_stat_statements_reset()")
@@ -56,7 +57,7 @@ def measure(work):
     return rows_read() - before, milliseconds
 
 
-def compare(name, work, cursors):
+def compare(name: str, work: Callable[[], object], cursors: list[str]) -> None:
     page = """SELECT * FROM "kv" WHERE key > '{}' ORDER BY key LIMIT {};"""
     plain = "\n".join(page.format(cursor, PAGE) for cursor in cursors)
     rounds = [(measure(work), measure(lambda: sql(plain))) for _ in range(ROUNDS)]
@@ -68,8 +69,8 @@ def compare(name, work, cursors):
     print(f"| {name} | {rows:,} | {plain_rows:,} | {ms:.1f} | {plain_ms:.1f} | {ratio} |", flush=True)
 
 
-def list_stores(program):
-    def plimsoll(verb, *arguments):
+def list_stores(program: str) -> None:
+    def plimsoll(verb: str, *arguments: str) -> str:
         return run(program, verb, "app:s", *arguments, "--config", "config.yaml")
 
     sql("CREATE EXTENSION pg_stat_statements")
@@ -83,7 +84,7 @@ def list_stores(program):
         compare(f"a whole listing, {keys:,} keys", lambda: plimsoll("export"), cursors)
 
 
-def main():
+def main() -> None:
     program = os.path.abspath(sys.argv[1])
     with tempfile.TemporaryDirectory() as folder:
         os.chdir(folder)
