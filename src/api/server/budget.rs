@@ -378,6 +378,20 @@ mod tests {
         assert_eq!(other.connection_bytes.load(Relaxed), 0);
     }
 
+    #[test]
+    fn limits_follow_the_memory_as_the_manual_says() {
+        // The rows of the table in `docs/capacity.md`, with sizes in MiB.
+        for (memory, budget, share, clients) in
+            [(200, 25, 20, 800), (512, 64, 20, 2_048), (2_048, 256, 64, 4_096)]
+        {
+            let server = ServerBudget::for_memory(Some(memory << 20));
+            assert_eq!(server.bytes_max, budget << 20);
+            assert_eq!(server.connection_bytes_max(), share << 20);
+            assert_eq!(server.connections_max(), clients);
+            assert_eq!(server.watches_max(), clients);
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn large_write_waits_for_the_parser_of_another_and_a_small_one_does_not() {
         let budget = Budget::new(ServerBudget::for_memory(Some(1)));

@@ -31,7 +31,8 @@ pub async fn get(args: GetArgs) -> Result<Exit, Error> {
         Target::Store(id) => id,
     };
     let read = read_entry(id, &key, &args.common, &args.position).await?;
-    let (value, shape) = (&read.found.value, read.shapes.packed(&read.found.key));
+    let value = &read.found.value;
+    let shape = read.shapes.packed(&read.found.key);
     if args.raw {
         output::raw_value(value, shape);
     } else {

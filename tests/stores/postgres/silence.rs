@@ -43,8 +43,10 @@ impl Firewall {
             for client in listener.incoming().flatten() {
                 let Ok(server) = TcpStream::connect(("127.0.0.1", server_port)) else { return };
                 let number = shared.opened.fetch_add(1, Ordering::SeqCst);
-                let (from, to) = (client.try_clone().unwrap(), server.try_clone().unwrap());
-                let (requests, answers) = (Arc::clone(&shared), Arc::clone(&shared));
+                let from = client.try_clone().unwrap();
+                let to = server.try_clone().unwrap();
+                let requests = Arc::clone(&shared);
+                let answers = Arc::clone(&shared);
                 std::thread::spawn(move || {
                     forward(from, to, number, &requests.without_requests, &requests.delay_ms)
                 });
