@@ -48,6 +48,12 @@ impl Rng {
         self.below(1_000_000) < per_million as u64
     }
 
+    /// Returns true with a probability of `percent` in a hundred.
+    #[cfg(madsim)]
+    pub(crate) const fn percent(&mut self, percent: u32) -> bool {
+        self.chance(percent * 10_000)
+    }
+
     /// Returns a random element of a slice.
     ///
     /// # Panics

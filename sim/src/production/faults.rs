@@ -108,6 +108,10 @@ fault_kinds! {
     ClockSetBack, report_name: "set-back", chance_ppm_per_100_ms: 8_000;
     /// The leader transfers leadership to another node.
     TransferLeadership, report_name: "transfer", chance_ppm_per_100_ms: 10_000;
+    /// For a while, the links of a host lose the packets above a size, as with a wrong MTU.
+    LoseLongPackets, report_name: "long-packets", chance_ppm_per_100_ms: 4_000;
+    /// One connection of a host never carries anything again, while its other connections work.
+    StallConnection, report_name: "stall", chance_ppm_per_100_ms: 12_000;
     /// All computers sleep: their timers stand still, and their clocks go on.
     Sleep, report_name: "sleep", chance_ppm_per_100_ms: 0;
     /// Each change of a disk fails for a while.

@@ -5,11 +5,14 @@
 //! clients. After a move, the old address accepts no connections.
 //!
 //! A *link* carries all traffic from one host or client to another, over any number of connections.
-//! The proxy injects four faults:
+//! The proxy injects these faults:
 //! - It *blocks* a link: the bytes wait and arrive later, as in a network that loses packets for a
 //!   while.
 //! - It *cuts* a link: all its connections close.
-//! - It *silences* connections: they stay open, and never carry anything again.
+//! - It *silences* all connections on a link, or a single one: they stay open, and never carry
+//!   anything again.
+//! - It *loses long packets* on a link, as a wrong MTU does. TCP repeats the lost packet in vain, so
+//!   that direction of its connection carries nothing more.
 //! - It *truncates* a connection: the connection closes after a number of bytes, possibly in the
 //!   middle of a message.
 //!
@@ -112,6 +115,10 @@ struct ProxyState {
     silence_counts: BTreeMap<Endpoint, u64>,
     /// The same for the connections on one link.
     link_silence_counts: BTreeMap<Link, u64>,
+    /// Link of each connection that carries data, by the number of the connection.
+    working_connections: BTreeMap<u64, Link>,
+    /// Size of the longest packet that passes, for the links that lose longer ones.
+    packet_limits: BTreeMap<Link, usize>,
     /// Address of the process that has the ports of a host, if several run there.
     redirections: BTreeMap<Endpoint, IpAddr>,
     wires: BTreeMap<Endpoint, Wire>,
@@ -159,6 +166,26 @@ impl Proxy {
         self.0.faults_changed.notify_waiters();
     }
 
+    /// Silences one connection from or to a host, and returns its link. `choice` selects it.
+    pub fn silence_one_connection(&self, host: Endpoint, choice: u64) -> Option<Link> {
+        let connections = &mut self.lock().working_connections;
+        let of_host = connections.iter().filter(|(_, link)| link.from == host || link.to == host);
+        let numbers: Vec<u64> = of_host.map(|(number, _)| *number).collect();
+        let position = choice.checked_rem(numbers.len() as u64)?;
+        self.0.faults_changed.notify_waiters();
+        connections.remove(&numbers[position as usize])
+    }
+
+    /// Makes a link lose each packet that has more than `bytes`.
+    pub fn limit_packets(&self, link: Link, bytes: usize) {
+        self.lock().packet_limits.insert(link, bytes);
+    }
+
+    pub fn end_packet_limits(&self) {
+        self.lock().packet_limits.clear();
+        self.0.faults_changed.notify_waiters();
+    }
+
     pub fn redirect(&self, host: Endpoint, ip: IpAddr) {
         self.lock().redirections.insert(host, ip);
     }
@@ -169,9 +196,10 @@ impl Proxy {
         self.lock().truncation = Some(Truncation { link, remaining_bytes: bytes });
     }
 
-    /// Unblocks all links, and cancels any pending truncation of a connection.
+    /// Lets all packets pass again, and cancels any pending truncation of a connection.
     pub fn end_faults(&self) {
         self.lock().truncation = None;
+        self.end_packet_limits();
         self.set_blocked_links(BTreeSet::new());
     }
 
@@ -205,9 +233,9 @@ impl Proxy {
 
             // Record who has connected, and forward the connection in a task of its own.
             let source = endpoint_from_ip(peer.ip());
-            self.record_new_connection(source);
+            let number = self.record_new_connection(source);
             let link = Link { from: source, to: target };
-            tokio::spawn(self.clone().forward_connection(stream, link, target_address));
+            tokio::spawn(self.clone().forward_connection(stream, number, link, target_address));
         }
     }
 
@@ -216,11 +244,12 @@ impl Proxy {
     }
 
     /// Gives a new connection the next id, and remembers it for [`Self::last_connection`].
-    fn record_new_connection(&self, source: Endpoint) {
+    fn record_new_connection(&self, source: Endpoint) -> u64 {
         let mut state = self.lock();
         state.connection_count += 1;
         let connection_id = state.connection_count;
         state.last_connections.insert(source, connection_id);
+        connection_id
     }
 
     /// Forwards the traffic of a connection in both directions, until either side or a fault closes
@@ -230,6 +259,7 @@ impl Proxy {
     async fn forward_connection(
         self,
         mut incoming: TcpStream,
+        number: u64,
         link: Link,
         host_address: SocketAddr,
     ) {
@@ -244,8 +274,11 @@ impl Proxy {
         let (incoming_reader, incoming_writer) = split(&mut incoming);
         let (outgoing_reader, outgoing_writer) = split(&mut outgoing);
 
-        let silences = |it: &ProxyState| {
-            (it.silence_counts.get(&link.from).copied(), it.link_silence_counts.get(&link).copied())
+        self.lock().working_connections.insert(number, link);
+        let silences = |state: &ProxyState| {
+            let of_endpoint = state.silence_counts.get(&link.from).copied();
+            let of_link = state.link_silence_counts.get(&link).copied();
+            (of_endpoint, of_link, state.working_connections.contains_key(&number))
         };
         // As soon as one branch ends, both streams are dropped and so closed.
         tokio::select! {
@@ -255,6 +288,7 @@ impl Proxy {
             () = self.forward_bytes(incoming_reader, outgoing_writer, link) => {}
             () = self.forward_bytes(outgoing_reader, incoming_writer, link.reversed()) => {}
         }
+        self.lock().working_connections.remove(&number);
     }
 
     /// Waits until a count of faults grows. Earlier faults don't affect a new connection.
@@ -285,7 +319,7 @@ impl Proxy {
             let chunk = &buffer[..received_len];
 
             // Injected faults can block the link for a while, or end the stream within this chunk.
-            self.wait_while_blocked(link).await;
+            self.wait_while_blocked(link, chunk.len()).await;
             if let ChunkVerdict::TruncateTo(truncated_len) =
                 self.apply_truncation(link, chunk.len())
             {
@@ -323,7 +357,7 @@ impl Proxy {
                     Ok(more) = reader.read(&mut buffer[length..]) => length += more,
                     () = async {} => {}
                 }
-                self.wait_while_blocked(link).await;
+                self.wait_while_blocked(link, length).await;
                 let times = self.with_wire(link.to, |wire| wire.carry(length));
                 let (next_packet, arrival) = times.expect("a wire is never removed");
                 _ = packets.send((arrival, buffer[..length].to_vec()));
@@ -347,9 +381,13 @@ impl Proxy {
         }
     }
 
-    /// Waits until bytes may pass over a link.
-    async fn wait_while_blocked(&self, link: Link) {
-        while self.lock().blocked_links.contains(&link) {
+    /// Waits until a packet of this size may pass over a link.
+    async fn wait_while_blocked(&self, link: Link, bytes: usize) {
+        let is_blocked = |state: &ProxyState| {
+            let is_too_long = state.packet_limits.get(&link).is_some_and(|limit| bytes > *limit);
+            is_too_long || state.blocked_links.contains(&link)
+        };
+        while is_blocked(&self.lock()) {
             self.wait_for_fault_change().await;
         }
     }

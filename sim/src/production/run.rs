@@ -117,6 +117,8 @@ enum ScheduledEvent {
     EndPartition(u64),
     /// Closes the connections that the network partition with this id blocks.
     CutPartition(u64),
+    /// Ends the loss of long packets.
+    PassLongPackets,
     /// Ends the fault that blocks the network traffic of this simulated process.
     UnblockTraffic(ProcessId),
     /// Shuts down the host with this index, after its node was removed from the cluster.

@@ -122,6 +122,8 @@ impl Run {
             FaultKind::Partition | FaultKind::OneWayPartition => self.begin_partition(kind),
             FaultKind::BlockTraffic => self.block_traffic(),
             FaultKind::Blackout => self.begin_blackout(),
+            FaultKind::LoseLongPackets => self.lose_long_packets(host_index),
+            FaultKind::StallConnection => self.stall_connection(host_index),
             FaultKind::CutConnections | FaultKind::TruncateConnection => {
                 self.break_connections(kind, host_index)
             }
@@ -418,6 +420,7 @@ impl Run {
             ScheduledEvent::Resume(host) => self.shared.lock().resume(host),
             ScheduledEvent::EndPartition(partition_id) => self.end_partition(partition_id),
             ScheduledEvent::CutPartition(id) => self.proxy.cut(self.blocked_links[&id].clone()),
+            ScheduledEvent::PassLongPackets => self.proxy.end_packet_limits(),
             ScheduledEvent::UnblockTraffic(process) => unblock_traffic(process),
             ScheduledEvent::EndFullDisk(host) => {
                 self.shared.lock().host_mut(host).set_disk_full(false);

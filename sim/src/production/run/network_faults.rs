@@ -15,6 +15,8 @@ use crate::production::proxy::{Endpoint, Link, endpoint_name};
 const PARTITION_MS: (u64, u64) = (200, 6_000);
 /// Shortest and longest duration of a blackout, in milliseconds.
 const BLACKOUT_MS: (u64, u64) = (21_000, 26_000);
+/// Shortest and longest time for which long packets get lost, in milliseconds.
+const LONG_PACKETS_MS: (u64, u64) = (2_000, 12_000);
 /// Chance that a network partition closes the affected connections, in parts per million.
 /// Otherwise, the connections stay open and their data is delayed.
 const CLOSING_PARTITION_CHANCE: u32 = 500_000;
@@ -143,14 +145,50 @@ impl Run {
         }
     }
 
-    /// Returns true while a partition lasts, or the traffic of a host or client is blocked.
+    /// Makes the links between a host and all other hosts lose long packets, in one or both directions.
+    pub(super) fn lose_long_packets(&mut self, host: Endpoint) {
+        // A leader gives way only if its entries get lost, so it is the more interesting target.
+        let leader = self.shared.lock().leader;
+        let host = leader.filter(|_| self.rng.percent(50)).unwrap_or(host);
+        let direction = self.rng.pick(&["incoming", "outgoing", "all"]);
+        // The values of this scenario are small, and so are the limits. A handshake still passes.
+        let bytes = self.rng.pick(&[150, 200, 400]);
+        let duration_ms = self.random_duration_ms(LONG_PACKETS_MS);
+        let details = format!("{direction} packets above {bytes} bytes for {duration_ms} ms");
+        self.record_fault(FaultKind::LoseLongPackets, host, &details);
+
+        for other in self.host_indexes() {
+            let outgoing = Link { from: host, to: other };
+            if direction != "incoming" {
+                self.proxy.limit_packets(outgoing, bytes);
+            }
+            if direction != "outgoing" {
+                self.proxy.limit_packets(outgoing.reversed(), bytes);
+            }
+        }
+        self.schedule(duration_ms, ScheduledEvent::PassLongPackets);
+    }
+
+    /// Silences one connection of a host for good. Whoever has opened it must open another one.
+    pub(super) fn stall_connection(&mut self, host: Endpoint) {
+        let Some(link) = self.proxy.silence_one_connection(host, self.rng.next()) else { return };
+        let details = format!(
+            "of a connection from {} to {}",
+            endpoint_name(link.from),
+            endpoint_name(link.to)
+        );
+        self.record_fault(FaultKind::StallConnection, host, &details);
+    }
+
+    /// Returns true while a partition lasts, or some traffic of a host or client is blocked.
     pub(super) fn has_network_fault(&self) -> bool {
         let has_partition = !self.blocked_links.is_empty();
 
         // Traffic stays blocked until the scheduled event that unblocks it.
         let mut events = self.scheduled_events.values();
-        let has_blocked_traffic =
-            events.any(|event| matches!(event, ScheduledEvent::UnblockTraffic(_)));
+        let has_blocked_traffic = events.any(|event| {
+            matches!(event, ScheduledEvent::UnblockTraffic(_) | ScheduledEvent::PassLongPackets)
+        });
         has_partition || has_blocked_traffic
     }
 

@@ -1,17 +1,21 @@
 //! Machines with production nodes, as an operator and the clients see them.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use madsim::runtime::Handle;
 use madsim::task::NodeId as ProcessId;
-use madsim::time::sleep;
+use madsim::time::{sleep, timeout};
 use plimsoll::client::{Client, ClientOptions};
 use plimsoll::cluster::{ClusterAccess, ClusterSession};
 use plimsoll::keyspace::Keyspace;
-use plimsoll::node::{ClusterNode, Disks, NetworkOptions, NodeOptions, RandomNumbers, Readiness};
+use plimsoll::limits::HTTP_PROBE_MS_MAX;
+use plimsoll::node::{
+    ClusterNode, Disks, NetworkOptions, NodeObserver, NodeOptions, RandomNumbers, Readiness,
+};
 use plimsoll::protocol::{MemberStatus, Phase};
-use plimsoll::raft::{ClusterId, RaftId, Role};
+use plimsoll::raft::{ClusterId, RaftId, Role, StateChange};
 use plimsoll::store::{CrdtStore, RaftStore, StoreHandle};
 use plimsoll::value::Value;
 use tokio::sync::oneshot;
@@ -24,7 +28,7 @@ use crate::production::proxy::{
 };
 use crate::production::runtime::{create_process, now, spawn_in};
 use crate::production::wire::Wire;
-use crate::promises::{CLIENTS_ARE_SERVED, NODES_BECOME_READY, Violation};
+use crate::promises::{CLIENTS_ARE_SERVED, NODES_BECOME_READY, STATUS_ANSWERS, Violation};
 use crate::rng::Rng;
 
 /// Longest round trip that the default settings support.
@@ -61,6 +65,8 @@ pub struct Cluster {
     pub machines: Vec<Machine>,
     /// Sets the options that differ from the defaults.
     pub configure: Box<dyn Fn(&mut NodeOptions)>,
+    /// Shortest election timeout of the nodes.
+    pub election_timeout: Duration,
     proxy_process: ProcessId,
     client_process: ProcessId,
 }
@@ -71,6 +77,17 @@ pub struct Machine {
     node: Option<(Arc<ClusterNode>, Readiness)>,
 }
 
+/// Time that each operation on the disks of a machine takes, in microseconds.
+struct DiskDelay(Arc<AtomicU64>);
+
+impl NodeObserver for DiskDelay {
+    fn progress(&self, _change: &StateChange) {}
+
+    fn disk_wait(&self) -> Duration {
+        Duration::from_micros(self.0.load(Ordering::Relaxed))
+    }
+}
+
 impl Cluster {
     pub fn new(seed: u64, journal: Journal) -> Self {
         Self {
@@ -79,6 +96,7 @@ impl Cluster {
             proxy: Proxy::default(),
             machines: Vec::new(),
             configure: Box::new(|_| {}),
+            election_timeout: Duration::ZERO,
             proxy_process: Handle::current().create_node().name("proxy").ip(PROXY_IP).build().id(),
             client_process: create_process("clients", OPERATOR),
         }
@@ -110,8 +128,10 @@ impl Cluster {
         index
     }
 
+    /// Returns the machines whose nodes run and are not paused.
     pub fn running(&self) -> Vec<u8> {
-        self.machines.iter().filter(|it| it.node.is_some()).map(|it| it.host.index).collect()
+        let runs = |machine: &&Machine| machine.node.is_some() && !machine.host.is_paused;
+        self.machines.iter().filter(runs).map(|machine| machine.host.index).collect()
     }
 
     pub async fn start(&mut self, index: u8) {
@@ -125,7 +145,9 @@ impl Cluster {
             advertise: host.address(),
             join: self.machines.iter().map(|it| it.host.address()).collect(),
         });
+        options.probe = Some(Arc::new(DiskDelay(host.disk_delay_us.clone())));
         (self.configure)(&mut options);
+        self.election_timeout = Duration::from_millis(options.raft.election_ms());
         let [id, cluster, seed] = [(); 3].map(|()| self.rng.next().max(1));
         let random = RandomNumbers {
             id: RaftId(id),
@@ -158,6 +180,22 @@ impl Cluster {
         (host.raft_disk, host.replica_disk) = (HostDisk::default(), HostDisk::default());
     }
 
+    pub fn set_disk_delay(&self, index: u8, delay: Duration) {
+        self.journal.note(Some(index), &format!("needs {delay:?} for each operation of its disks"));
+        self.machines[usize::from(index)].host.set_disk_delay(delay.as_micros() as u64);
+    }
+
+    pub fn set_paused(&mut self, index: u8, is_paused: bool) {
+        self.journal.note(Some(index), if is_paused { "is paused" } else { "continues" });
+        let host = &mut self.machines[usize::from(index)].host;
+        host.is_paused = is_paused;
+        if is_paused {
+            Handle::current().pause(host.process);
+        } else {
+            Handle::current().resume(host.process);
+        }
+    }
+
     /// Lets a moment pass, and fails if a task in the background has found a violation.
     pub async fn pause(&self) -> Checked {
         sleep(POLL_INTERVAL).await;
@@ -169,6 +207,19 @@ impl Cluster {
         let Machine { host, node, .. } = &self.machines[usize::from(index)];
         let (_, readiness) = node.clone().expect("the node runs");
         run_in(host.process, async move { readiness.check().await }).await
+    }
+
+    /// Fails unless a node answers the question of `/livez`, `/metrics` and `status` in time.
+    pub async fn expect_status(&self, index: u8) -> Checked {
+        let (node, _) = self.machines[usize::from(index)].node.as_ref().expect("the node runs");
+        let time_limit = Duration::from_millis(HTTP_PROBE_MS_MAX);
+        let problem = match timeout(time_limit, node.handle().detailed_status()).await {
+            Ok(Some(details)) if details.status.crdt.is_some() => return Ok(()),
+            Ok(Some(_)) => "omits its CRDT replicas from its status",
+            Ok(None) => "has stopped",
+            Err(_) => "does not report its status in time",
+        };
+        Err(STATUS_ANSWERS.broken(format!("n{index} {problem}")))
     }
 
     pub async fn until_ready(&self, index: u8, time_limit: Duration) -> Checked {
@@ -208,23 +259,7 @@ impl Cluster {
 
     /// Returns a new client with the addresses of these machines.
     pub fn caller(&self, machines: &[u8]) -> Caller {
-        let addresses = machines.iter().map(|it| client_proxy_address(*it).to_string()).collect();
-        let client =
-            Client::of_engine(ClientOptions { addresses, secret: secret(), name: "client".into() });
-        let access = || ClusterAccess::Client(client.clone());
-        let keyspace = || Keyspace::new("data").expect("the name is valid");
-        let raft = RaftStore::new(Arc::new(ClusterSession::new(access())), keyspace());
-        Caller {
-            raft: StoreHandle::new("app:raft", Arc::new(raft)),
-            crdt: StoreHandle::new(
-                "app:crdt",
-                Arc::new(CrdtStore::new(access(), keyspace(), true)),
-            ),
-            client,
-            name: format!("a client of {machines:?}"),
-            process: self.client_process,
-            journal: self.journal.clone(),
-        }
+        Caller::new(machines, self.client_process, self.journal.clone())
     }
 }
 
@@ -233,13 +268,42 @@ impl Cluster {
 pub struct Caller {
     pub raft: StoreHandle,
     pub crdt: StoreHandle,
+    pub volatile: StoreHandle,
     pub client: Client,
+    machines: Vec<u8>,
     name: String,
     process: ProcessId,
     journal: Journal,
 }
 
 impl Caller {
+    fn new(machines: &[u8], process: ProcessId, journal: Journal) -> Self {
+        let addresses = machines.iter().map(|index| client_proxy_address(*index).to_string());
+        let addresses = addresses.collect();
+        let client =
+            Client::of_engine(ClientOptions { addresses, secret: secret(), name: "client".into() });
+        let access = || ClusterAccess::Client(client.clone());
+        let keyspace = |name| Keyspace::new(name).expect("the name is valid");
+        let raft = RaftStore::new(Arc::new(ClusterSession::new(access())), keyspace("data"));
+        let crdt = CrdtStore::new(access(), keyspace("data"), true);
+        let volatile = CrdtStore::new(access(), keyspace("volatile"), false);
+        Self {
+            raft: StoreHandle::new("app:raft", Arc::new(raft)),
+            crdt: StoreHandle::new("app:crdt", Arc::new(crdt)),
+            volatile: StoreHandle::new("app:volatile", Arc::new(volatile)),
+            client,
+            machines: machines.to_vec(),
+            name: format!("a client of {machines:?}"),
+            process,
+            journal,
+        }
+    }
+
+    /// Returns a client with the same addresses that knows nothing yet, as the next command does.
+    pub fn restarted(&self) -> Self {
+        Self::new(&self.machines, self.process, self.journal.clone())
+    }
+
     pub async fn call<T: Send + 'static>(
         &self,
         what: String,

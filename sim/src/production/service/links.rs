@@ -68,12 +68,14 @@ impl Run<'_> {
         self.needed_bytes = vec![0; self.nodes.len()];
         let followers = self.nodes_without(self.leader);
         let follower = self.cluster.rng.pick(&followers);
-        match self.cluster.rng.below(6) {
+        match self.cluster.rng.below(8) {
             0 => self.write_large_values().await?,
             1 => self.gossip_over_a_thin_wire(follower).await?,
             2 => self.catch_up_over_a_thin_wire(follower).await?,
             3 => self.import(follower).await?,
             4 => self.lose_connections_on_a_thin_wire(follower).await?,
+            5 => self.write_over_thin_wires().await?,
+            6 => self.write_to_slow_disks().await?,
             _ => self.cut_the_first_node_off(follower).await?,
         }
 
@@ -172,6 +174,34 @@ impl Run<'_> {
         }
         for write in writes {
             write.await.expect("the task is not aborted")?;
+        }
+        Ok(())
+    }
+
+    /// Writes a value that needs several election timeouts to reach any follower.
+    async fn write_over_thin_wires(&mut self) -> Checked {
+        let followers = self.nodes_without(self.leader);
+        let speeds = Vec::from_iter(followers.iter().map(|node| self.set_speed(*node, MBIT)));
+        let caller = self.cluster.caller(&[self.leader]);
+        let key = self.new_raft_key(self.leader, 500_000);
+        caller.set(&caller.raft, &key, 500_000).await?;
+        for (node, speed) in followers.into_iter().zip(speeds) {
+            self.set_speed(node, speed);
+        }
+        Ok(())
+    }
+
+    /// Writes without a pause while each disk needs more than half an election timeout for a sync.
+    async fn write_to_slow_disks(&mut self) -> Checked {
+        for &node in &self.nodes {
+            self.cluster.set_disk_delay(node, Duration::from_millis(600));
+        }
+        let caller = self.cluster.caller(&[self.leader]);
+        for _ in 0..10 {
+            caller.set(&caller.raft, "small", 10).await?;
+        }
+        for &node in &self.nodes {
+            self.cluster.set_disk_delay(node, Duration::ZERO);
         }
         Ok(())
     }

@@ -2,9 +2,12 @@
 //!
 //! The nodes have their default limits, and in `links` their default timeouts. That scenario
 //! slows the network down, and `rollouts` restarts and replaces the nodes. Both use a `cluster`.
+//! Both end with a `minority` that suffers `lasting_faults`.
 
 mod cluster;
+mod lasting_faults;
 mod links;
+mod minority;
 mod rollouts;
 
 use std::sync::{Arc, Mutex};
@@ -28,10 +31,13 @@ pub(super) fn run(schedule: &Schedule, event_log: EventLog) -> Report {
     let journal = Journal(Arc::new(Mutex::new(Records { event_log, calls: 0, violation: None })));
     let (result, finish) = simulate(seed, &plan, &[], async {
         let mut cluster = Cluster::new(seed, journal.clone());
-        let result = match scenario {
+        let mut result = match scenario {
             Scenario::Links => links::run(&mut cluster).await,
             _ => rollouts::run(&mut cluster).await,
         };
+        if result.is_ok() {
+            result = minority::run(&mut cluster).await;
+        }
         journal.note(None, "end of the run");
         result
     });

@@ -23,3 +23,13 @@ pub(crate) const ROLLOUT_LOSES_NOTHING: Promise = Promise {
     sentence: "an operator who stops a node when the previous one is ready loses no acknowledged write and \
                no majority",
 };
+
+pub(crate) const READY_MEANS_SERVING: Promise = Promise {
+    name: "ready means serving",
+    sentence: "a node that cannot serve its clients stops being ready",
+};
+
+pub(crate) const STATUS_ANSWERS: Promise = Promise {
+    name: "status answers",
+    sentence: "a running node answers /livez and reports its status, whatever its disks and the network do",
+};

@@ -1,0 +1,143 @@
+//! Faults that break a node only in part, or that never end.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::cluster::Cluster;
+use crate::production::proxy::{Link, OPERATOR};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// The process ends, and nobody starts it again.
+    Ends,
+    /// The process stands still. Its connections stay open.
+    Freezes,
+    /// The process stands still for seconds, again and again.
+    PausesOften,
+    /// No operation of the disks ever ends.
+    DiskHangs,
+    /// The disks are very slow, but never so slow that the node counts them as stalled.
+    DiskIsSlow,
+    /// Some links of the node carry nothing.
+    IsCutOff,
+    /// Some links of the node lose the packets above a size, as with a wrong MTU.
+    LosesLongPackets,
+    /// Single connections of the node go silent for good, while the others work.
+    ConnectionsStall,
+}
+
+/// The faults to choose from. Those that a node can hardly notice occur more often.
+const FAULTS: [Fault; 12] = [
+    Fault::Ends,
+    Fault::Freezes,
+    Fault::PausesOften,
+    Fault::DiskHangs,
+    Fault::DiskHangs,
+    Fault::DiskIsSlow,
+    Fault::IsCutOff,
+    Fault::LosesLongPackets,
+    Fault::LosesLongPackets,
+    Fault::LosesLongPackets,
+    Fault::ConnectionsStall,
+    Fault::ConnectionsStall,
+];
+
+/// Longer than any run.
+const FOR_EVER: Duration = Duration::from_secs(86_400);
+
+/// A node with a lasting fault.
+pub struct Victim {
+    pub node: u8,
+    pub fault: Fault,
+    /// Links that lose all packets, or the long ones.
+    broken_links: BTreeSet<Link>,
+}
+
+impl Victim {
+    /// Chooses the fault of a node, without beginning it.
+    pub fn draw(cluster: &mut Cluster, node: u8) -> Self {
+        let fault = cluster.rng.pick(&FAULTS);
+        let mut victim = Self { node, fault, broken_links: BTreeSet::new() };
+        if !matches!(fault, Fault::IsCutOff | Fault::LosesLongPackets) {
+            return victim;
+        }
+
+        // A broken interface concerns all peers, and a broken route only one.
+        let mut peers = cluster.running();
+        peers.retain(|peer| *peer != node);
+        if cluster.rng.percent(25) {
+            peers = vec![cluster.rng.pick(&peers)];
+        }
+        if cluster.rng.percent(25) {
+            peers.push(OPERATOR);
+        }
+        let (is_outward, is_inward) =
+            cluster.rng.pick(&[(true, true), (true, false), (false, true)]);
+        for peer in peers {
+            let outward = Link { from: node, to: peer };
+            victim.broken_links.extend(is_outward.then_some(outward));
+            victim.broken_links.extend(is_inward.then_some(outward.reversed()));
+        }
+        victim
+    }
+
+    pub async fn begin(&self, cluster: &mut Cluster) {
+        let name = |end: u8| if end == OPERATOR { "clients".into() } else { format!("n{end}") };
+        let names = self
+            .broken_links
+            .iter()
+            .map(|link| format!("{} to {}", name(link.from), name(link.to)));
+        let links = Vec::from_iter(names).join(", ");
+        match self.fault {
+            Fault::Ends => cluster.stop(self.node, false).await,
+            Fault::Freezes => cluster.set_paused(self.node, true),
+            Fault::DiskHangs => cluster.set_disk_delay(self.node, FOR_EVER),
+            Fault::DiskIsSlow => {
+                let delay = Duration::from_millis(cluster.rng.between(300, 2_000));
+                cluster.set_disk_delay(self.node, delay);
+            }
+            Fault::IsCutOff | Fault::LosesLongPackets => {
+                let bytes = match self.fault {
+                    Fault::IsCutOff => 0,
+                    _ => cluster.rng.pick(&[1_000, 1_300]),
+                };
+                let text = format!("loses all packets above {bytes} bytes from {links}");
+                cluster.journal.note(Some(self.node), &text);
+                for link in &self.broken_links {
+                    cluster.proxy.limit_packets(*link, bytes);
+                }
+            }
+            Fault::PausesOften | Fault::ConnectionsStall => self.go_on(cluster),
+        }
+    }
+
+    /// Lets a fault strike again that consists of many events. Called about once a second.
+    pub fn go_on(&self, cluster: &mut Cluster) {
+        if self.fault == Fault::PausesOften && cluster.rng.percent(50) {
+            let runs = cluster.running().contains(&self.node);
+            cluster.set_paused(self.node, runs);
+        }
+        if self.fault == Fault::ConnectionsStall && cluster.rng.percent(50) {
+            let choice = cluster.rng.next();
+            let Some(link) = cluster.proxy.silence_one_connection(self.node, choice) else {
+                return;
+            };
+            let text = match link.from {
+                OPERATOR => "one connection of a client goes silent".to_owned(),
+                from => format!("one connection from n{from} to n{} goes silent", link.to),
+            };
+            cluster.journal.note(Some(self.node), &text);
+        }
+    }
+
+    /// Returns true if the fault leaves the process and the disks of the node alone.
+    pub const fn has_working_machine(&self) -> bool {
+        matches!(self.fault, Fault::IsCutOff | Fault::LosesLongPackets | Fault::ConnectionsStall)
+    }
+
+    /// Returns true if the fault loses packets between two nodes, or between a node and the clients.
+    pub fn separates(&self, one: u8, other: u8) -> bool {
+        let link = Link { from: one, to: other };
+        self.broken_links.contains(&link) || self.broken_links.contains(&link.reversed())
+    }
+}
