@@ -91,7 +91,7 @@ impl Voters {
     ///
     /// They must be a majority of the voters. While the voters are being changed, they must be a
     /// majority of both the old and the new voters.
-    fn has_quorum(&self, members: &BTreeSet<RaftId>) -> bool {
+    pub fn has_quorum(&self, members: &BTreeSet<RaftId>) -> bool {
         let has_majority =
             |voters: &BTreeSet<RaftId>| voters.intersection(members).count() > voters.len() / 2;
         has_majority(&self.current) && (self.outgoing.is_empty() || has_majority(&self.outgoing))

@@ -94,6 +94,8 @@ pub use options::Options;
 #[cfg(feature = "node")]
 pub(crate) use quota::Quota;
 pub use recovery::{Recovery, force_new_cluster, load_single_node_state, own_member, restore};
+#[cfg(feature = "node")]
+pub(crate) use request::LOSES_LONG_MESSAGES;
 pub use request::{
     AppliedCommand, Failure, FailureReason, MemberChange, Request, RequestId, RequestOrigin,
     Response, Success,

@@ -93,6 +93,10 @@ pub enum Success {
     TransferStarted,
 }
 
+/// Reason why a follower refuses long writes, and is not ready.
+pub(crate) const LOSES_LONG_MESSAGES: &str =
+    "only short messages of the node reach the leader; check the MTU of the network";
+
 /// Failure of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {

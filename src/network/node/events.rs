@@ -75,6 +75,10 @@ impl RaftEvents {
     pub fn report_elections_and_leader(&mut self, node: &Node, metrics: &Metrics) {
         let (role, term) = (node.role(), node.term());
         if role != self.previous_role || term != self.previous_term {
+            if self.previous_role == Role::Leader && node.stands_back() {
+                let why = "entries or forwarded writes do not pass between it and a majority";
+                warn!(target: RAFT, node = self.name, term, why, "gives way to another leader");
+            }
             self.report_election(role, term, metrics);
             self.previous_role = role;
             self.previous_term = term;

@@ -17,7 +17,7 @@ use tracing::{info, warn};
 use super::events::{DISK, RAFT};
 use super::options::NodeOptions;
 use crate::core::raft::sole_member::Service;
-use crate::core::raft::{Failure, FailureReason};
+use crate::core::raft::{Failure, FailureReason, LOSES_LONG_MESSAGES};
 use crate::core::storage::Disk;
 use crate::core::types::limits::{NODE_STALL_MS_MAX, exceeds, reaches};
 use crate::network::protocol::MET_ANOTHER_CLUSTER;
@@ -31,6 +31,8 @@ pub(crate) struct Health {
     pub is_disk_stalled: bool,
     /// True if the node can't confirm that it has the changes of the other members.
     pub is_behind: bool,
+    /// True if only the short messages of the node reach the leader.
+    pub loses_long_messages: bool,
     /// True if the node serves, but the cluster needs its vote before another node may stop.
     pub awaits_vote: bool,
     /// True if the node has learned that it is no longer a member.
@@ -53,6 +55,7 @@ impl Health {
         match self {
             Self { is_disk_stalled: true, .. } => Some("the disk of the node does not respond"),
             Self { is_behind: true, .. } => Some("the node gets no answers from a leader"),
+            Self { loses_long_messages: true, .. } => Some(LOSES_LONG_MESSAGES),
             Self { service: Service::Refuses, .. } => Some(MET_ANOTHER_CLUSTER),
             Self { service: Service::Looks, .. } => Some("the node looks for other clusters"),
             _ => None,
@@ -111,6 +114,12 @@ impl HealthMonitor {
 
     pub fn set_service(&self, service: Service) {
         self.health.send_if_modified(|it| std::mem::replace(&mut it.service, service) != service);
+    }
+
+    pub fn set_loses_long_messages(&self, loses: bool) {
+        self.health.send_if_modified(|health| {
+            std::mem::replace(&mut health.loses_long_messages, loses) != loses
+        });
     }
 
     pub fn needs_probe(&self) -> bool {

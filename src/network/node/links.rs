@@ -12,7 +12,7 @@
 //! Connections between nodes are one-way: a node sends on connections that it opened and receives
 //! on those that others opened. Two nodes never have to agree on which connection to keep.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -28,6 +28,7 @@ use super::driver_inbox::Input;
 use super::events::NET;
 use super::format::FormatPhase;
 use super::frames::Frame;
+use super::long_messages::{BlockedMember, Examination};
 use super::metrics::{ConnectionKind, Metrics};
 use super::options::{NodeObserver, NodeOptions};
 use super::owned_task::OwnedTask;
@@ -36,7 +37,7 @@ use crate::adapters::transport::{
     Connection, FrameSender, Greeting, Names, RECEIPTS_FORMAT, Secret, TimeLimits, TransportError,
     connect_within,
 };
-use crate::core::raft::{ClusterId, Envelope};
+use crate::core::raft::{ClusterId, Envelope, RaftId};
 use crate::core::types::limits::{LINK_BYTES_MAX, crossed, exceeds, limit, reaches};
 
 /// Time limit for one attempt to connect, including the handshake. It grows with the election timeout.
@@ -108,6 +109,7 @@ struct LinkStatus {
     /// Size of the queued frames in bytes.
     queued_bytes: AtomicUsize,
     is_connected: AtomicBool,
+    blocked: BlockedMember,
 }
 
 /// Task that connects to one address and sends the queued frames.
@@ -123,6 +125,8 @@ struct LinkTask {
     slow_links: SlowLinks,
     traffic: Traffic,
     is_bulk: bool,
+    /// Task that finds out why the last connection of Raft's bulk lane has ended.
+    examination: Option<OwnedTask>,
 }
 
 impl Links {
@@ -165,6 +169,11 @@ impl Links {
             greeting.cluster = cluster;
             self.links.clear();
         }
+    }
+
+    /// Returns the members that get this node's short messages, but not its long ones.
+    pub fn blocked_members(&self) -> BTreeSet<RaftId> {
+        self.links.values().filter_map(|link| link.bulk.status.blocked.get()).collect()
     }
 
     /// Sends a Raft message to another node.
@@ -259,6 +268,7 @@ impl Links {
             slow_links: self.slow_links.clone(),
             traffic: self.traffic,
             is_bulk,
+            examination: None,
         };
         Lane { frames: sender, status, _task: OwnedTask::spawn(task.run()) }
     }
@@ -326,10 +336,36 @@ impl LinkTask {
         // Nobody knows which of the last frames have arrived.
         if let Some((member, inbox)) = member.zip(self.raft_inbox.upgrade()) {
             _ = inbox.try_send(Input::Unreachable(member));
+            self.examine_path();
         }
 
         let address = &self.address;
         debug!(target: NET, node = self.node_name(), address, "a connection to a member has ended");
+    }
+
+    /// Starts to find out whether long messages get lost, unless that is being done.
+    fn examine_path(&mut self) {
+        if self.examination.as_ref().is_some_and(|task| !task.is_finished()) {
+            return;
+        }
+        let examination = Examination {
+            node: self.node_name().to_owned(),
+            patience: self.connection_timeout + RECEIPT_DELAY,
+            slow_links: self.slow_links.clone(),
+            blocked: self.status.blocked.clone(),
+        };
+        let limits = self.time_limits();
+        let credentials = self.credentials.clone();
+        let names = self.names.clone();
+        let address = self.address.clone();
+        self.examination = Some(OwnedTask::spawn(async move {
+            let Credentials { secret, greeting, format_phase } = &credentials;
+            let connect = || async {
+                let formats = format_phase.borrow().formats_of_peers();
+                connect_within(limits, formats, &names, &address, secret, greeting).await.ok()
+            };
+            examination.run(connect).await;
+        }));
     }
 
     /// Counts and logs a failed connection attempt.
@@ -497,6 +533,7 @@ mod tests {
             slow_links: SlowLinks::default(),
             traffic: Traffic::Raft,
             is_bulk: true,
+            examination: None,
             raft_inbox: mpsc::channel(1).0.downgrade(),
             metrics: Arc::default(),
         };

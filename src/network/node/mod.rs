@@ -53,6 +53,7 @@ mod links;
 mod listen;
 #[cfg(feature = "store")]
 mod local_server;
+mod long_messages;
 mod membership;
 mod metadata;
 mod metrics;

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::handle::NodeHandle;
-use crate::core::raft::{FailureReason, Request};
+use crate::core::raft::{FailureReason, LOSES_LONG_MESSAGES, Request};
 use crate::core::types::limits::{HTTP_PROBE_MS_MAX, NODE_STALL_MS_MAX};
 use crate::network::protocol::MemberStatus;
 
@@ -90,6 +90,10 @@ async fn read_from(node: &NodeHandle, is_slow: Arc<AtomicBool>) -> CheckResult {
     // The read does not touch the disk of the CRDT replicas.
     if let Some(problem) = health.problem().filter(|_| health.is_disk_stalled) {
         return Err(problem.to_owned());
+    }
+    // Nor does it need a long message.
+    if health.loses_long_messages {
+        return Err(LOSES_LONG_MESSAGES.to_owned());
     }
     let read = node.request(Request::Read, READ_TIMEOUT);
     match timeout(Duration::from_millis(HTTP_PROBE_MS_MAX), read).await {

@@ -28,6 +28,8 @@ pub struct Cluster {
     pub links: BTreeMap<(RaftId, RaftId), VecDeque<Envelope>>,
     /// Links that lose all messages.
     pub cut: BTreeSet<(RaftId, RaftId)>,
+    /// Nodes whose messages get lost if they carry entries or data.
+    pub loses_long: BTreeSet<RaftId>,
     pub now_ms: u64,
     pub options: Options,
     requests: u64,
@@ -98,6 +100,7 @@ impl Cluster {
             hosts: BTreeMap::new(),
             links: BTreeMap::new(),
             cut: BTreeSet::new(),
+            loses_long: BTreeSet::new(),
             now_ms: 0,
             options,
             requests: 0,
@@ -191,7 +194,8 @@ impl Cluster {
         host.progress.extend(std::iter::from_fn(|| node.poll_state_change()));
         for envelope in std::iter::from_fn(|| node.poll_transmit()) {
             let link = (envelope.from, envelope.to);
-            if !self.cut.contains(&link) {
+            let is_too_long = self.loses_long.contains(&envelope.from) && envelope.weight() > 0;
+            if !self.cut.contains(&link) && !is_too_long {
                 self.links.entry(link).or_default().push_back(envelope);
             }
         }

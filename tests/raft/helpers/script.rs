@@ -104,6 +104,8 @@ pub enum Line {
         #[arg(optional)]
         other: String,
     },
+    /// Loses all further messages of a node that carry entries or data, until `heal`.
+    LoseLong(String),
     /// Repairs all links.
     Heal,
     /// Makes a node's data wait to be persisted, until `persist` or `release`.
@@ -318,7 +320,11 @@ impl Script {
             }
             Line::Cut { node, other } if other.is_empty() => cluster.isolate(id(node)?),
             Line::Cut { node, other } => cluster.part(id(node)?, id(other)?),
-            Line::Heal => cluster.cut.clear(),
+            Line::LoseLong(node) => _ = cluster.loses_long.insert(id(node)?),
+            Line::Heal => {
+                cluster.cut.clear();
+                cluster.loses_long.clear();
+            }
             _ => unreachable!("the other lines are run above"),
         }
         Ok(String::new())

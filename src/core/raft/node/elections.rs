@@ -49,9 +49,10 @@ impl Node {
     /// The timers pause while the node must finish a disk write before it can run for election.
     pub(super) fn tick_raft_timers(&mut self, now: Now) {
         self.leaderless_ticks = if self.is_leader() { 0 } else { self.leaderless_ticks + 1 };
+        self.giving_way.tick();
         if self.is_leader() || self.may_campaign(now) {
             self.raw_node.tick();
-        } else if self.is_removed || self.was_clock_recently_wrong(now) {
+        } else if self.is_removed || self.was_clock_recently_wrong(now) || self.stands_back() {
             // This node must not campaign, but may vote. Advance only its election timer, because
             // raft-rs refuses to vote until the leader has been silent for an election timeout.
             self.raw_node.raft.election_elapsed += 1;
@@ -102,6 +103,7 @@ impl Node {
 
         match kind {
             MessageType::MsgHeartbeat if message.term >= self.term() => self.leaderless_ticks = 0,
+            MessageType::MsgHeartbeatResponse => self.record_complaint(&message),
             // Followers forward proposals in `Body::Forward`, never through raft-rs.
             MessageType::MsgPropose => return,
             // Notify a removed member of its removal, so that it stops campaigning.
@@ -147,6 +149,8 @@ impl Node {
         request.get_msg_type() == MessageType::MsgRequestPreVote
             // A candidate with a newer last entry never votes for this node, even with a shorter log.
             && request.log_term <= self.raw_node.raft.raft_log.last_term()
+            // A leader that has given way does not even try to win.
+            && !self.stands_back()
             // This node may also lack a link, or not know yet that it is a voter.
             && self.leaderless_ticks < PRIORITY_TIMEOUTS * self.options.election_ticks
     }
@@ -240,6 +244,10 @@ impl Node {
         // A sole voter wins at once, and raft-rs panics if a new leader's log isn't on disk yet.
         if self.is_sole_voter() {
             return !self.is_waiting_for_disk();
+        }
+
+        if self.stands_back() {
+            return false;
         }
 
         // The leader timestamps all commands, so a node with a wrong wall clock must not lead.

@@ -30,6 +30,8 @@ impl Node {
             election_state: _,
             leaderless_ticks: _,
             leadership,
+            // It consists of timers, and of what only the connections of a real node report.
+            giving_way: _,
             unsent_bytes: _,
             clocks,
             clock_found_wrong_ms,

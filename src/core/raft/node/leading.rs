@@ -213,6 +213,7 @@ impl Node {
 
     pub(super) fn stop_leading(&mut self) {
         self.leadership = None;
+        self.giving_way.forget_followers();
         self.quota.forget_proposals(u64::MAX);
         self.stop_snapshot_transfers();
     }

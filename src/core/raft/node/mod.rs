@@ -7,6 +7,7 @@
 //! - `apply` applies committed commands to the state machine.
 //! - `leading` adds timestamps to commands and proposes them on the leader.
 //! - `flow` limits what the leader sends to a slow follower.
+//! - `giving_way` makes a leader step down whose long messages get lost.
 //! - `writes` and `reads` track requests until they end.
 //! - `clock_checks` compares the node's wall clock with the clocks of the other voters.
 //! - `snapshots` takes snapshots; `snapshot_sender` and `snapshot_receiver` transfer them.
@@ -21,6 +22,7 @@ mod elections;
 mod fingerprint;
 mod flow;
 mod format;
+mod giving_way;
 mod leading;
 mod membership;
 mod raft_rs;
@@ -55,6 +57,7 @@ use crate::core::types::limits::{RAFT_MESSAGE_BYTES_MAX, RAFT_REQUESTS_MAX, limi
 pub(super) use apply::decode_change;
 pub use disk_write::DiskWrite;
 use elections::ElectionState;
+use giving_way::GivingWay;
 use leading::Leadership;
 pub use membership::MemberActivity;
 use raft_rs::raft_config;
@@ -88,6 +91,7 @@ pub struct Node {
     leaderless_ticks: usize,
     /// State of this node as leader, or None while it is not the leader.
     leadership: Option<Leadership>,
+    giving_way: GivingWay,
     /// Size of the commands that the leader has appended during this input and not sent yet.
     unsent_bytes: u64,
     clocks: Clocks,
@@ -220,6 +224,7 @@ impl Node {
             random_state: seed,
             leaderless_ticks: 0,
             leadership: None,
+            giving_way: GivingWay::default(),
             unsent_bytes: 0,
             clocks: Clocks::default(),
             clock_found_wrong_ms: None,
@@ -268,6 +273,7 @@ impl Node {
         // Advance the Raft timers, which may trigger a heartbeat or an election. Process the output
         // right away, because our role may have changed, and the steps below depend on it.
         self.tick_raft_timers(now);
+        self.give_way_if_stuck();
         self.process_raft_output(now);
 
         // Do the leader's periodic work, and resend whatever the network may have lost.
@@ -389,6 +395,7 @@ impl Node {
     #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only connections can tell"))]
     pub(crate) fn handle_slow_link(&mut self, peer: RaftId, now: Now) {
         self.snapshot_sender.postpone_retry(peer, now);
+        self.giving_way.record_progress(peer);
         if self.leader_id() == Some(peer) {
             self.postpone_forwarding(now);
         }

@@ -181,6 +181,7 @@ impl Node {
         let suspects_loss = std::mem::take(&mut transfer.suspects_loss);
         if acked_bytes > transfer.acked_bytes {
             transfer.last_sent_ms = now.monotonic_ms;
+            self.giving_way.record_progress(follower);
         } else if suspects_loss {
             transfer.sent_bytes = acked_bytes;
         }

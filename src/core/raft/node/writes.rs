@@ -16,7 +16,9 @@ use super::Node;
 use crate::core::kv::{Command, DEADLINES_FORMAT, Write, decode_command};
 use crate::core::raft::Now;
 use crate::core::raft::message::{Body, ForwardRejection};
-use crate::core::raft::request::{Failure, FailureReason, MemberChange, RequestId, RequestOrigin};
+use crate::core::raft::request::{
+    Failure, FailureReason, LOSES_LONG_MESSAGES, MemberChange, RequestId, RequestOrigin,
+};
 use crate::core::types::error::Outcome;
 
 /// Retry time that is always in the past. A request with this retry time is due immediately.
@@ -289,6 +291,13 @@ impl Node {
                     && let Err(full) = self.check_quota(&command, now)
                 {
                     return self.process_rejection(id, full, now);
+                }
+                // A client takes a refused write to another node. One that was sent has to wait.
+                if self.would_lose_forward(command.bytes.len()) {
+                    if !was_sent {
+                        self.fail_write(id, FailureReason::NoNode(LOSES_LONG_MESSAGES.to_owned()));
+                    }
+                    return;
                 }
                 Body::Forward { origin, command: self.in_format_of_leader(&command, leader) }
             }
