@@ -75,8 +75,7 @@ pub fn after_failure(error: &Error, is_in_doubt: bool) -> Next {
         _ if is_unknown && error.detail("operation").is_some() => Next::Resolve,
         _ if is_unknown => Next::Fail,
         _ if is_in_doubt => Next::StayInDoubt,
-        // A failure with a reason, such as a full store, needs somebody to act.
-        _ if error.retryable() && error.detail("reason").is_none() => Next::StartOverLater,
+        _ if error.retryable() && !error.needs_action() => Next::StartOverLater,
         _ => Next::Fail,
     }
 }

@@ -72,7 +72,7 @@ fn index_lists_each_page() {
     assert!(pages.is_empty(), "docs/README.md lacks {pages:?}");
 }
 
-/// Sees only the reasons that are literals in the call.
+/// Sees only the reasons that are literals in the call, or in the table of causes.
 #[test]
 fn page_on_trouble_lists_each_reason() {
     let mut reasons = BTreeSet::new();
@@ -81,6 +81,10 @@ fn page_on_trouble_lists_each_reason() {
         let calls = source.split(r#"with_detail("reason", ""#).skip(1);
         reasons.extend(calls.map(|rest| format!("`{}`", rest.split('"').next().unwrap())));
     }
+    let causes = fs::read_to_string("src/core/types/error_cause.rs").unwrap();
+    let rows = causes.lines().filter(|line| line.starts_with("    (Cause::"));
+    reasons.extend(rows.map(|row| format!("`{}`", row.split('"').nth(1).unwrap())));
+    assert!(reasons.contains("`full`"), "the table of causes was found");
     assert!(reasons.len() >= 20, "the reasons were found");
     let page = prose(Path::new("docs/trouble.md"));
     let listed: String = page.lines().filter_map(|line| line.split('|').nth(1)).collect();

@@ -335,10 +335,7 @@ impl Table {
                     of_read = of_read.with_detail(name, value.clone());
                 }
             }
-            if error.is_after_silence() {
-                of_read = of_read.after_silence();
-            }
-            of_read.with_retryable(is_retryable)
+            of_read.with_cause(error.cause()).with_retryable(is_retryable)
         })
     }
 

@@ -51,6 +51,26 @@ struct LogTail {
     bytes: Bytes,
 }
 
+/// Failure to copy a folder, by the step that has failed.
+pub(crate) enum CopyError {
+    Read(DiskError),
+    /// The end of the log is readable, but may not be durable.
+    Sync(DiskError),
+}
+
+impl CopyError {
+    fn into_disk_error(self) -> DiskError {
+        let (Self::Read(error) | Self::Sync(error)) = self;
+        error
+    }
+}
+
+impl From<DiskError> for CopyError {
+    fn from(error: DiskError) -> Self {
+        Self::Read(error)
+    }
+}
+
 /// Copies a folder and passes the copy to `read`. A folder that does not exist counts as empty.
 ///
 /// # Errors
@@ -60,11 +80,20 @@ pub fn read_folder<T, E>(
     convert_error: impl Fn(DiskError) -> E,
     read: impl Fn(FolderCopy) -> Result<T, E>,
 ) -> Result<(T, LogEnd), E> {
+    copy_and_read(folder, |error| convert_error(error.into_disk_error()), read)
+}
+
+/// Works like [`read_folder`], but tells `convert_error` which step has failed.
+pub(crate) fn copy_and_read<T, E>(
+    folder: &Path,
+    convert_error: impl Fn(CopyError) -> E,
+    read: impl Fn(FolderCopy) -> Result<T, E>,
+) -> Result<(T, LogEnd), E> {
     let mut rejected_files = None;
     let mut attempts = 0;
     loop {
         attempts += 1;
-        let copy = FolderCopy::new(folder).map_err(&convert_error)?;
+        let copy = FolderCopy::copy(folder).map_err(&convert_error)?;
         let files = copy.fingerprint();
         let log_end = copy.end.clone();
         let error = match read(copy) {
@@ -87,20 +116,26 @@ impl FolderCopy {
     /// # Errors
     /// If the folder cannot be read.
     pub fn new(folder: &Path) -> Result<Self, DiskError> {
+        Self::copy(folder).map_err(CopyError::into_disk_error)
+    }
+
+    fn copy(folder: &Path) -> Result<Self, CopyError> {
         for _ in 1..COPY_ATTEMPTS_MAX {
             match Self::copy_once(folder) {
                 Ok(Some(copy)) => return Ok(copy),
-                Err(error) if error.kind != DiskErrorKind::NotFound => return Err(error),
                 // A file was replaced or removed after its name was read.
-                Ok(None) | Err(_) => {}
+                Ok(None)
+                | Err(CopyError::Read(DiskError { kind: DiskErrorKind::NotFound, .. })) => {}
+                Err(error) => return Err(error),
             }
         }
         let changes = || format!("the files of {} change while they are read", folder.display());
-        Self::copy_once(folder)?.ok_or_else(|| DiskError::new(DiskErrorKind::Failed, changes()))
+        Self::copy_once(folder)?
+            .ok_or_else(|| DiskError::new(DiskErrorKind::Failed, changes()).into())
     }
 
     /// Copies a folder once. Returns None if files were added or removed during the copy.
-    fn copy_once(folder: &Path) -> Result<Option<Self>, DiskError> {
+    fn copy_once(folder: &Path) -> Result<Option<Self>, CopyError> {
         let names = data_file_names(folder)?;
         let newest_snapshot = names.iter().rfind(|name| is_snapshot(name));
         let mut files = BTreeMap::new();
@@ -117,7 +152,7 @@ impl FolderCopy {
         if data_file_names(folder)? != names {
             return Ok(None);
         }
-        sync_log_tail(folder, &names)?;
+        sync_log_tail(folder, &names).map_err(CopyError::Sync)?;
         let end = LogEnd::from_files(folder, &files);
         Ok(Some(Self { files, end }))
     }

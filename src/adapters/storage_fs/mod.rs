@@ -28,6 +28,8 @@ use bytes::Bytes;
 use crate::adapters::system::{self, File, copy_owner_and_mode};
 use crate::core::storage::{Disk, DiskError, DiskErrorKind, FileRole, SharedDisk};
 
+#[cfg(all(feature = "node", feature = "store"))]
+pub(crate) use copy::{CopyError, copy_and_read};
 pub use copy::{FolderCopy, LogEnd, read_folder};
 use file::DataFile;
 #[cfg(all(feature = "node", feature = "store"))]

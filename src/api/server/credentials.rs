@@ -21,7 +21,7 @@ use super::tls;
 use super::tokens::{Callers, Tokens};
 use crate::adapters::transport::Secret;
 use crate::core::policy::Actor;
-use crate::core::types::error::{Error, Result};
+use crate::core::types::error::{Cause, Error, Result};
 use crate::stores::config::{Config, GrpcOptions};
 
 const READ_PERIOD: Duration = Duration::from_secs(1);
@@ -74,7 +74,7 @@ impl Sources {
                 *files = newest;
             }
         }
-        if matches!(&config, Some(Err(error)) if GrpcOptions::lacks_tokens(error)) {
+        if matches!(&config, Some(Err(error)) if error.cause() == Some(Cause::NoTokens)) {
             self.options.tokens.clear();
         }
         let config_problem = config.and_then(Result::err).map(|error| error.message().to_owned());

@@ -11,7 +11,7 @@ use ring::hmac;
 
 use crate::adapters::transport::Secret;
 use crate::core::kv::{SessionId, SessionStamp};
-use crate::core::types::error::{Error, Outcome, Result};
+use crate::core::types::error::{Cause, Error, Outcome, Result};
 use crate::core::types::limits::SERVER_REQUEST_IDS_MAX;
 
 /// Signs sessions with its first key, and accepts the request ids of all its keys.
@@ -56,7 +56,7 @@ impl SessionSigner {
                 "the session of the request id is for another store, actor or server; read the \
                  key, and open a new session",
             );
-            let error = error.with_detail("reason", "forgotten").with_retryable(false);
+            let error = error.with_cause(Cause::Forgotten).with_retryable(false);
             return Err(error.with_outcome(Outcome::Unknown));
         }
         // Clients do not report which writes they have finished, so keep a fixed number of results.

@@ -7,7 +7,7 @@
 use super::{Node, ReplicaKind};
 use crate::core::crdt::Entry;
 use crate::core::kv::QualifiedKey;
-use crate::core::types::error::{Error, Result};
+use crate::core::types::error::{Cause, Error, Result};
 use crate::core::types::value::Encoded;
 
 /// Returns the most memory that a replica needs for entries of this size, in bytes.
@@ -48,7 +48,7 @@ pub(crate) fn admit(
         "the store is full: the CRDT stores need {used} bytes of memory, and {more} more would pass \
          their quota of {limit}; delete entries, give the node more memory, or move data to a store.sql"
     );
-    Err(Error::unavailable(message).with_detail("reason", "full"))
+    Err(Error::unavailable(message).with_cause(Cause::Full))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::fmt;
 use super::key::QualifiedKey;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Condition, PutOptions, Ttl, Version};
-use crate::core::types::error::{Error, ErrorKind};
+use crate::core::types::error::{Cause, Error, ErrorKind};
 use crate::core::types::increment::Increment;
 use crate::core::types::limits::SESSION_REPLIES_MAX;
 use crate::core::types::value::Encoded;
@@ -367,7 +367,7 @@ impl Rejection {
             .with_detail("version", current.to_string()),
             RejectionReason::SessionExpired => {
                 Error::unavailable("the client session is no longer known")
-                    .with_detail("reason", "session_expired")
+                    .with_cause(Cause::SessionExpired)
             }
             // The client has already declared that it will no longer retry this operation.
             RejectionReason::SequenceTooLow => {

@@ -9,7 +9,7 @@ use std::fmt;
 use super::{Member, RaftId};
 use crate::core::kv;
 use crate::core::types::clock::UnixMillis;
-use crate::core::types::error::{Error, ErrorKind, Outcome};
+use crate::core::types::error::{Cause, Error, ErrorKind, Outcome};
 use crate::core::types::limits::RAFT_REQUESTS_MAX;
 
 /// Start of the message of a write beyond the quota. It passes through older nodes as text.
@@ -139,8 +139,9 @@ impl Failure {
         // "unavailable".
         let may_have_taken_effect = self.outcome == Outcome::Unknown;
         let error = match &self.reason {
+            // A refusal arrives over the wire as text, so this is where it gets its cause.
             FailureReason::Refused(why) if why.starts_with(FULL) => {
-                Error::unavailable(why.clone()).with_detail("reason", "full")
+                Error::unavailable(why.clone()).with_cause(Cause::Full)
             }
             FailureReason::Refused(why) if may_have_taken_effect => Error::unavailable(why.clone()),
             FailureReason::Busy if may_have_taken_effect => {
@@ -151,7 +152,9 @@ impl Failure {
             FailureReason::Timeout => {
                 Error::new(ErrorKind::Timeout, "the cluster did not answer in time")
             }
-            FailureReason::NoLeader => Error::unavailable("the cluster has no leader"),
+            FailureReason::NoLeader => {
+                Error::unavailable("the cluster has no leader").with_cause(Cause::NoLeader)
+            }
             FailureReason::Busy => Error::new(
                 ErrorKind::RateLimited,
                 format!("more than {RAFT_REQUESTS_MAX} requests wait at this node"),

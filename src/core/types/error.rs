@@ -2,7 +2,7 @@
 //!
 //! An [`Error`] has a kind, a message and a table of details, which are the same in Rust, in Lua and
 //! on the command line. The error of a write also has an [`Outcome`], which states whether the write
-//! changed the store.
+//! changed the store. The engine itself decides by a private, typed cause, and never by the message.
 //!
 //! **Invariant:** [`Error::retryable`] is false if the outcome is [`Outcome::Unknown`]. A program that
 //! retries only retryable errors therefore never applies a write twice.
@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+pub(crate) use crate::core::types::error_cause::Cause;
 use crate::core::types::value_types::Value;
 
 /// A result with the error type of the engine.
@@ -130,7 +131,7 @@ pub type Details = BTreeMap<String, Value>;
 #[derive(Clone, PartialEq)]
 pub struct Error(Box<Inner>);
 
-#[derive(Clone, PartialEq)]
+#[derive(Clone)]
 struct Inner {
     kind: ErrorKind,
     message: String,
@@ -138,8 +139,18 @@ struct Inner {
     /// Whether a retry can succeed. If None, the error's kind decides.
     retryable: Option<bool>,
     details: Details,
-    /// True if the call was abandoned on a silent connection, and a new connection works.
-    is_after_silence: bool,
+    cause: Option<Cause>,
+}
+
+/// Leaves out the cause, which programs can neither see nor set.
+impl PartialEq for Inner {
+    fn eq(&self, other: &Self) -> bool {
+        self.kind == other.kind
+            && self.message == other.message
+            && self.outcome == other.outcome
+            && self.retryable == other.retryable
+            && self.details == other.details
+    }
 }
 
 impl Error {
@@ -152,7 +163,7 @@ impl Error {
             outcome: None,
             retryable: None,
             details: Details::new(),
-            is_after_silence: false,
+            cause: None,
         }))
     }
 
@@ -207,7 +218,12 @@ impl Error {
     #[must_use]
     pub fn with_detail(mut self, name: &str, value: impl Into<Value>) -> Self {
         debug_assert_ne!(name, "outcome", "use with_outcome");
-        self.0.details.insert(name.to_owned(), value.into());
+        let value = value.into();
+        // Only the reason crosses the wire, and a program's own store has no other way to name a cause.
+        if name == "reason" {
+            self.0.cause = value.as_str().and_then(Cause::from_reason).or(self.0.cause);
+        }
+        self.0.details.insert(name.to_owned(), value);
         self
     }
 
@@ -287,24 +303,34 @@ impl Error {
         self.0.details.get(name)
     }
 
-    /// Marks the error of a call that was abandoned on a silent connection.
-    #[cfg(feature = "sql")]
-    pub(crate) fn after_silence(mut self) -> Self {
-        self.0.is_after_silence = true;
+    /// Records the cause, and its `details.reason` if it has one. None changes nothing.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
+    pub(crate) fn with_cause(mut self, cause: impl Into<Option<Cause>>) -> Self {
+        let Some(cause) = cause.into() else { return self };
+        self.0.cause = Some(cause);
+        if let Some(reason) = cause.reason() {
+            self.0.details.insert("reason".to_owned(), reason.into());
+        }
         self
     }
 
-    /// Returns true if the call was abandoned on a silent connection, and a new connection works.
-    #[cfg(feature = "store")]
-    pub(crate) fn is_after_silence(&self) -> bool {
-        self.0.is_after_silence
+    /// Returns the cause, if it is one by which the engine decides.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
+    pub(crate) fn cause(&self) -> Option<Cause> {
+        self.0.cause
+    }
+
+    /// Returns true if the cause is one that the engine does not wait out, such as a full store.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code))]
+    pub(crate) fn needs_action(&self) -> bool {
+        self.0.cause.is_some_and(Cause::needs_action)
     }
 
     /// Returns the error of a memory store that has no room for a write.
     #[cfg(feature = "store")]
     pub(crate) fn full(entries_max: usize) -> Self {
         Self::unavailable(format!("the store is full: it holds max_size = {entries_max} entries"))
-            .with_detail("reason", "full")
+            .with_cause(Cause::Full)
             .with_detail("limit", entries_max)
     }
 }

@@ -8,6 +8,8 @@ pub mod clock;
 pub mod codec;
 pub mod entry;
 pub mod error;
+#[cfg_attr(not(feature = "cli"), allow(dead_code))]
+mod error_cause;
 #[doc(hidden)]
 pub mod fault_errors;
 #[cfg(feature = "store")]

@@ -33,9 +33,8 @@ use super::{Announced, BACKOFF_MAX, BACKOFF_MIN, KEEPALIVE_PERIOD, SILENCE_MAX};
 use crate::adapters::transport::{Arrival, Connection, FrameSender, TransportError};
 use crate::core::kv::FIRST_FORMAT;
 use crate::core::raft::{ClusterId, Failure, FailureReason};
-use crate::core::types::error::Outcome;
+use crate::core::types::error::{Cause, Outcome};
 use crate::core::types::limits::{CLIENT_WATCH_BYTES_MAX, crossed, exceeds, reaches};
-use crate::core::types::value::Value;
 use crate::network::protocol::{
     ClientFrame, ClientRequest, ClientResponse, GOODBYE_ID, LAG_ID, NodeFrame, Phase, RECEIVING_ID,
     RESTORED_ID, StoresQuery, TIMING_ID, time_left,
@@ -652,8 +651,12 @@ fn is_local_problem(response: &ClientResponse) -> bool {
 /// because the node's clock is wrong.
 fn is_replica_unavailable(response: &ClientResponse) -> bool {
     let ClientResponse::Error(error) = response else { return false };
-    let reason = error.detail("reason").and_then(Value::as_str);
-    matches!(reason, Some("clock" | "not_joined" | "removed" | "stopping" | "superseded"))
+    matches!(
+        error.cause(),
+        Some(
+            Cause::Clock | Cause::NotJoined | Cause::Removed | Cause::Stopping | Cause::Superseded
+        )
+    )
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ use crate::core::kv::{
     Action, Command, CommandResult, Rejection, RejectionReason, SessionId, SessionStamp,
 };
 use crate::core::raft::{ClientSession, Failure};
-use crate::core::types::error::{Error, Outcome, Result};
+use crate::core::types::error::{Cause, Error, Outcome, Result};
 use crate::network::client::WriteResponse;
 use crate::network::protocol::{AppliedWrite, time_left};
 
@@ -370,12 +370,12 @@ fn is_rejected(reply: &CommandResult, expected: RejectionReason) -> bool {
 
 fn session_expired_error() -> Error {
     Error::unavailable("the client session expired during the write")
-        .with_detail("reason", "session_expired")
+        .with_cause(Cause::SessionExpired)
         .with_outcome(Outcome::Unknown)
 }
 
 fn forgotten_error(write_id: &str) -> Error {
     Error::unavailable(format!("the write {write_id} can no longer be resolved; read the key"))
-        .with_detail("reason", "forgotten")
+        .with_cause(Cause::Forgotten)
         .with_outcome(Outcome::Unknown)
 }

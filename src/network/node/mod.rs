@@ -86,7 +86,7 @@ use crate::core::raft::{ClusterId, Identity, RaftId};
 use crate::core::storage::{
     DiskErrorKind, Recovered, SharedDisk, Storage, StorageError, StorageOptions,
 };
-use crate::core::types::error::{Error, ErrorKind, Result};
+use crate::core::types::error::{Cause, Error, ErrorKind, Result};
 use crate::core::types::limits::{NODE_INBOX_MAX, limit};
 use crate::network::protocol::StoreRow;
 
@@ -426,6 +426,9 @@ pub fn storage_error(error: &StorageError) -> Error {
     match error {
         StorageError::Disk(disk) if disk.kind == DiskErrorKind::Locked => {
             Error::unavailable(message)
+        }
+        StorageError::Disk(disk) if disk.kind == DiskErrorKind::Failed => {
+            Error::internal(message).with_cause(Cause::DiskFailed)
         }
         StorageError::Full(_) => Error::unavailable(message),
         StorageError::Version { version, .. } => {

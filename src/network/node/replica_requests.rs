@@ -13,7 +13,7 @@ use crate::core::gossip::ReplicaKind;
 use crate::core::kv::{KeyPage, PageQuery, QualifiedKey};
 use crate::core::raft::{Failure, FailureReason};
 use crate::core::types::entry::ListQuery;
-use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
+use crate::core::types::error::{Cause, Error, ErrorKind, Outcome, Result};
 use crate::core::types::keyspace::Keyspace;
 use crate::core::types::limits::exceeds;
 use crate::network::protocol::{ClientResponse, ReplicaRequest, ReplicaWriteResult};
@@ -38,7 +38,7 @@ pub(super) async fn respond(
         Ok(response) => response,
         // With this reason, a client tries another node. A caller in this process has no other.
         Err(error) if error.kind() == ErrorKind::Unavailable && replicas.is_closed() => {
-            error_response(error.with_detail("reason", "stopping"))
+            error_response(error.with_cause(Cause::Stopping))
         }
         Err(error) => error_response(error),
     }

@@ -145,7 +145,7 @@ pub(super) fn into_error(mut problems: Vec<Problem>) -> Error {
     if let Some(limit) = first.error.detail("limit") {
         error = error.with_detail("limit", limit.clone());
     }
-    error
+    error.with_cause(problems.iter().find_map(|problem| problem.error.cause()))
 }
 
 /// Maximum number of problems that an error lists.

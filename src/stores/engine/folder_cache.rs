@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
 use super::node_folders::read_error;
-use crate::adapters::storage_fs::{FolderCopy, LogEnd, read_folder};
+use crate::adapters::storage_fs::{FolderCopy, LogEnd, copy_and_read};
 use crate::core::types::error::{Error, Result};
 
 /// Cache for the data that was last loaded from a folder.
@@ -64,7 +64,7 @@ impl<T: Clone + Send + 'static> FolderCache<T> {
             // The quota leaves no room for the old data beside the new.
             *cache = None;
             let convert_error = |error| read_error(&folder, error);
-            let (data, log_end) = read_folder(&folder, convert_error, load)?;
+            let (data, log_end) = copy_and_read(&folder, convert_error, load)?;
             *cache = Some(Cached { data: data.clone(), log_end });
             Ok(data)
         });

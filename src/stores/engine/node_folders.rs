@@ -7,12 +7,12 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::adapters::fork::Marked;
-use crate::adapters::storage_fs::{self, Folder, FsDisk, LOCK_FILE, Patience};
+use crate::adapters::storage_fs::{self, CopyError, Folder, FsDisk, LOCK_FILE, Patience};
 use crate::adapters::system::{self, File, copy_owner_and_mode};
 use crate::adapters::transport::local;
 use crate::core::storage::{DiskError, DiskErrorKind, IDENTITY, StorageError};
 use crate::core::supervisor::PATIENCE_MS;
-use crate::core::types::error::{Error, ErrorKind, Result};
+use crate::core::types::error::{Cause, Error, ErrorKind, Result};
 use crate::core::types::quote::shell_path;
 use crate::network::node::{Disks, storage_error};
 use crate::stores::config::{ClusterOptions, default_folder};
@@ -101,6 +101,7 @@ impl<'a> NodeFolders<'a> {
         }
         let (folder, problem) = (self.data_dir().display(), error.message());
         Error::new(error.kind(), format!("data folder {folder}: {problem}; {}", self.way_out()))
+            .with_cause(error.cause())
     }
 
     fn way_out(&self) -> String {
@@ -148,7 +149,7 @@ impl<'a> NodeFolders<'a> {
             "the node has stopped: {}; put it back, or restart the program",
             loss.what
         ))
-        .with_detail("reason", "folder_lost")
+        .with_cause(Cause::FolderLost)
     }
 
     /// Returns None if another process has locked the claim's file, or the file can't be created.
@@ -274,20 +275,18 @@ async fn lock(
 }
 
 /// Converts a failure to read a data folder to an error that names the cause.
-pub(super) fn read_error(folder: &Path, error: DiskError) -> Error {
-    match storage_fs::read_refusal(folder) {
-        Some(cause) => permission_error(folder, "can't be read", &cause),
-        None if error.what.starts_with("syncing") => Error::unavailable(format!(
+pub(super) fn read_error(folder: &Path, error: CopyError) -> Error {
+    if let Some(cause) = storage_fs::read_refusal(folder) {
+        return permission_error(folder, "can't be read", &cause);
+    }
+    match error {
+        CopyError::Read(error) => storage_error(&StorageError::Disk(error)),
+        CopyError::Sync(error) => Error::unavailable(format!(
             "the disk failed, so its last write may be lost: {}; try again, or copy the data folder to another disk",
             error.what
-        )),
-        None => storage_error(&StorageError::Disk(error)),
+        ))
+        .with_cause(Cause::DiskFailed),
     }
-}
-
-/// Returns true if a call of the disk has failed. Unlike damage, that can pass.
-pub(super) fn is_disk_failure(error: &Error) -> bool {
-    error.message().contains(&DiskError::new(DiskErrorKind::Failed, "").to_string())
 }
 
 fn permission_error(folder: &Path, problem: &str, cause: &std::io::Error) -> Error {

@@ -20,8 +20,7 @@ use crate::core::lock::{Hint, Holder};
 use crate::core::lock_turns::{MEMORY_MS, POLLED_SLOT_MS, Place, SLOT_MS};
 use crate::core::policy::Rights;
 use crate::core::types::entry::{Change, Entry, Key, Version};
-use crate::core::types::error::Error;
-use crate::core::types::value::Value;
+use crate::core::types::error::{Cause, Error};
 
 const WATCHES_MAX: usize = 4;
 /// Time between the end of a watch and the start of the next one, or between two polls of a quiet key.
@@ -336,7 +335,7 @@ pub(super) fn lock_value(entry: &Entry) -> Option<&str> {
 
 /// Returns true if the entry has gone with the data folder. Another process can start a new one.
 pub(super) fn has_lost_folder(error: &Error) -> bool {
-    error.detail("reason").and_then(Value::as_str) == Some("folder_lost")
+    error.cause() == Some(Cause::FolderLost)
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {

@@ -12,7 +12,7 @@ use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{
     Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes,
 };
-use crate::core::types::error::{Error, Outcome, Result};
+use crate::core::types::error::{Cause, Error, Outcome, Result};
 use crate::core::types::keyspace::Keyspace;
 use crate::core::types::value::{Encoded, Shape, Value};
 
@@ -108,7 +108,7 @@ pub(super) fn repeatable_transaction_results(
     if reply.is_session_rejection() {
         let message = "the store no longer knows whether it has executed this request id; read \
                        the key, and open a new session";
-        let error = Error::unavailable(message).with_detail("reason", "forgotten");
+        let error = Error::unavailable(message).with_cause(Cause::Forgotten);
         return Err(error.with_retryable(false).with_outcome(Outcome::Unknown));
     }
     match reply {

@@ -17,7 +17,8 @@ use tokio_postgres::error::SqlState;
 
 use super::report::{ErrorCategory, Report, Stage};
 use crate::adapters::sql::schema::schema_mismatch;
-use crate::core::types::error::{Error, ErrorKind, Outcome};
+use crate::adapters::sql::versions::SUPPRESSED;
+use crate::core::types::error::{Cause as ErrorCause, Error, ErrorKind, Outcome};
 
 /// Reason why a call to a database failed.
 #[derive(Debug)]
@@ -210,12 +211,13 @@ impl Failure {
                 "{database} has committed, but its synchronous standby has not confirmed that, so a \
                  failover can undo the commit; check the standby"
             ))
-            .with_detail("reason", "unreplicated"),
+            .with_cause(ErrorCause::Unreplicated),
             Cause::NoResponse => Error::timeout(format!(
                 "{database} did not answer within statement_timeout, nor to the cancellation"
             )),
             Cause::Abandoned(silence) => {
-                Error::timeout(format!("{database} did not answer within {silence:.1?}")).after_silence()
+                Error::timeout(format!("{database} did not answer within {silence:.1?}"))
+                    .with_cause(ErrorCause::Silence)
             }
         };
         if is_write && !has_no_effect { error.with_outcome(Outcome::Unknown) } else { error }
@@ -296,14 +298,14 @@ fn server_error(
         ErrorCategory::Conflict => Error::unavailable(format!(
             "{database}: the statement conflicted with another transaction: {reason}; try again"
         ))
-        .with_detail("reason", "contended"),
+        .with_cause(ErrorCause::Contended),
         ErrorCategory::Canceled => {
             Error::timeout(format!("{database} canceled the statement: {reason}"))
         }
         ErrorCategory::ReadOnly => Error::unavailable(format!(
             "{database} can't be written: {reason}; a standby accepts no writes until it is promoted"
         ))
-        .with_detail("reason", "read_only"),
+        .with_cause(ErrorCause::ReadOnly),
         ErrorCategory::WrongLogin => config_error("password", database, &reason),
         ErrorCategory::NeedsTls => config_error("sslmode", database, &reason),
         ErrorCategory::NoDatabase => config_error("database", database, &reason),
@@ -311,6 +313,10 @@ fn server_error(
             ErrorKind::PermissionDenied,
             format!("{database}: {reason}; grant it to the role, or use another one"),
         ),
+        // A transaction fails a cast of this text on purpose, and the server quotes the text.
+        ErrorCategory::InvalidRow if message.contains(SUPPRESSED) => {
+            return Error::invalid(SUPPRESSED);
+        }
         ErrorCategory::InvalidRow => {
             Error::invalid(format!("{database}: the table refuses the row: {reason}"))
         }

@@ -62,7 +62,7 @@ use super::lanes::{Lane, LanePermits, patience};
 use super::range::KeyRange;
 use super::schema::Versions;
 use super::schema::{Dialect, TableNames, is_schema_mismatch};
-use super::versions::{Decision, SUPPRESSED, Transaction};
+use super::versions::{Decision, Transaction};
 use super::{Identifier, TableOptions, payload, to_bigint};
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
@@ -365,10 +365,7 @@ impl PostgresTable {
                 turns: Arc::clone(&self.turns),
             }))
         };
-        // The server quotes this message in the error of a cast.
-        let (_, answer) = self.run_query(build_query).await.map_err(|error| {
-            if error.message().contains(SUPPRESSED) { Error::invalid(SUPPRESSED) } else { error }
-        })?;
+        let (_, answer) = self.run_query(build_query).await?;
         Ok(answer.decision.expect("a transaction has a decision"))
     }
 

@@ -31,7 +31,7 @@ use crate::adapters::sql::payload::to_hex;
 use crate::adapters::sql::versions::{Found, SUPPRESSED, Transaction, empty_counter};
 use crate::adapters::sql::{SqlClock, TableNames, Versions, from_bigint, to_bigint};
 use crate::core::types::entry::{Condition, Operation, Ttl, Version};
-use crate::core::types::error::{Error, Outcome};
+use crate::core::types::error::{Cause, Error, Outcome};
 
 /// Queue of a table's transactions, which keeps them from taking the connections of the reads.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ impl Turns {
             if answered == self.answered.load(Ordering::Relaxed) {
                 let message =
                     format!("earlier writes to the table took over {patience:?}; try again");
-                return Err(Error::unavailable(message).with_detail("reason", "contended"));
+                return Err(Error::unavailable(message).with_cause(Cause::Contended));
             }
         }
     }

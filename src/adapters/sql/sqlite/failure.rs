@@ -8,7 +8,7 @@
 use rusqlite::{ErrorCode, ffi};
 
 use crate::adapters::sql::schema::schema_mismatch;
-use crate::core::types::error::{Error, Outcome};
+use crate::core::types::error::{Cause, Error, Outcome};
 
 /// Reason why a call to a database failed.
 #[derive(Debug)]
@@ -185,7 +185,7 @@ fn to_error(error: &rusqlite::Error, database: &str) -> Error {
 
 fn locked(database: &str, reason: impl std::fmt::Display) -> Error {
     Error::unavailable(format!("{database} is locked: {reason}; try again"))
-        .with_detail("reason", "locked")
+        .with_cause(Cause::Locked)
 }
 
 /// Returns true if a commit that failed with this error may still be applied.

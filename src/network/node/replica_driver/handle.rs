@@ -19,7 +19,7 @@ use crate::core::raft::sole_member::Service;
 use crate::core::raft::{Failure, FailureReason};
 use crate::core::types::clock::{Clock, UnixMillis};
 use crate::core::types::entry::Ttl;
-use crate::core::types::error::{Error, Outcome, Result};
+use crate::core::types::error::{Cause, Error, Outcome, Result};
 use crate::core::types::hlc::ClockRejection;
 use crate::core::types::limits::CRDT_CLOCK_BOUND_MS_DEFAULT;
 use crate::core::types::value::Encoded;
@@ -170,7 +170,7 @@ impl CrdtHandle {
             Ok(Err(Refusal::Full(error))) => Err(not_executed(error)),
             Ok(Err(Refusal::Stopping)) => {
                 let error = Error::unavailable(MemberStatus::PASSES_WRITES_ON);
-                Err(not_executed(error.with_detail("reason", "stopping")))
+                Err(not_executed(error.with_cause(Cause::Stopping)))
             }
             Ok(Err(Refusal::Replica(rejection))) => {
                 Err(not_executed(self.explain(kind, rejection)))
@@ -196,7 +196,7 @@ impl CrdtHandle {
                     "earlier writes are {lead_ms} ms ahead of this node's clock; if the clock is \
                      right now, stop the node and run plimsoll repair-clock"
                 );
-                Error::unavailable(message).with_detail("reason", "clock")
+                Error::unavailable(message).with_cause(Cause::Clock)
             }
             _ => self.explain_with(&self.published.borrow(), kind, rejection),
         }
@@ -211,7 +211,7 @@ impl CrdtHandle {
     ) -> Error {
         match self.describe_absent_members(copies, kind) {
             Some(message) if rejection == ReplicaRejection::NotJoined => {
-                Error::unavailable(message).with_detail("reason", "not_joined")
+                Error::unavailable(message).with_cause(Cause::NotJoined)
             }
             _ => rejection_error(rejection),
         }
@@ -412,32 +412,32 @@ fn stopped_error(published: &PublishedReplicas) -> Error {
 
 /// Converts a CRDT replica's reason for rejecting a read or write into an error for the user.
 pub(crate) fn rejection_error(rejection: ReplicaRejection) -> Error {
-    let (reason, message) = match rejection {
+    let (cause, message) = match rejection {
         ReplicaRejection::NotJoined => {
-            ("not_joined", "the replica has not joined the other replicas yet".to_owned())
+            (Cause::NotJoined, "the replica has not joined the other replicas yet".to_owned())
         }
         ReplicaRejection::Removed => {
-            ("removed", "this node was removed from the cluster".to_owned())
+            (Cause::Removed, "this node was removed from the cluster".to_owned())
         }
         ReplicaRejection::Superseded(other_process) => {
             let start_number = other_process.0;
             let message = format!(
                 "another process has started as the same node, with start number {start_number}"
             );
-            ("superseded", message)
+            (Cause::Superseded, message)
         }
         ReplicaRejection::Clock(ClockRejection::Ahead { ahead_ms }) => {
-            ("clock", format!("the clocks of the cluster differ too much: by {ahead_ms} ms"))
+            (Cause::Clock, format!("the clocks of the cluster differ too much: by {ahead_ms} ms"))
         }
         // A write needs a timestamp from a clock reservation, which must first be saved to disk.
         ReplicaRejection::Clock(ClockRejection::Unreserved) => {
-            ("clock", "the clock reservation is not durable yet".to_owned())
+            (Cause::Clock, "the clock reservation is not durable yet".to_owned())
         }
         ReplicaRejection::Tombstones => {
             let message =
                 "the replica has reached its limit of deleted keys, so it accepts no new keys";
-            ("tombstones", message.to_owned())
+            (Cause::Tombstones, message.to_owned())
         }
     };
-    Error::unavailable(message).with_detail("reason", reason)
+    Error::unavailable(message).with_cause(cause)
 }

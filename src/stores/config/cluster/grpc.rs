@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use super::network::read_listener;
 use crate::core::policy::Actor;
-use crate::core::types::error::{Error, Result};
+use crate::core::types::error::{Cause, Error, Result};
 use crate::stores::config::fields::{Example, Fields};
 
 const DEFAULT_PORT: u16 = 7949;
@@ -67,16 +67,10 @@ impl GrpcOptions {
             (None, false) => "tls",
             (None, true) => "tls and tokens",
         };
-        Err(Error::invalid(format!(
+        let error = Error::invalid(format!(
             "other computers can reach {ip}; add {missing} to cluster.grpc, or listen on 127.0.0.1"
-        )))
-    }
-
-    /// Returns true if a configuration has failed to load because it lists no token.
-    #[cfg(feature = "grpc")]
-    pub(crate) fn lacks_tokens(error: &Error) -> bool {
-        // The error of a configuration has only the texts of its problems.
-        error.message().contains("tokens to cluster.grpc, or listen")
+        ));
+        Err(error.with_cause(self.tokens.is_empty().then_some(Cause::NoTokens)))
     }
 }
 

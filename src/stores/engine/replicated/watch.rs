@@ -17,9 +17,8 @@ use crate::core::supervisor::Role;
 use crate::core::types::clock::Clock as _;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Change, Shapes, Version};
-use crate::core::types::error::{Error, ErrorKind, Result};
+use crate::core::types::error::{Cause, Error, ErrorKind, Result};
 use crate::stores::engine::node::OpenNode;
-use crate::stores::engine::node_folders::is_disk_failure;
 use crate::stores::engine::supervised::PATIENCE;
 use crate::stores::store::{
     ChangeSource, NextChange, RaftStore, RawWallClock, ReadAhead, SavedStore, Watch, WatchCursor,
@@ -130,11 +129,9 @@ impl Request {
                         .with_detail("delivered", after.to_string()));
                 }
                 Err(_) if self.store.node.is_closed() => return Err(closed_error()),
-                Err(error) if error.retryable() && error.detail("reason").is_none() => {
-                    sleep(PAUSE).await
-                }
+                Err(error) if error.retryable() && !error.needs_action() => sleep(PAUSE).await,
                 Err(error)
-                    if is_disk_failure(&error)
+                    if error.cause() == Some(Cause::DiskFailed)
                         && first_disk_failure.get_or_insert_with(Instant::now).elapsed()
                             < DISK_PATIENCE =>
                 {

@@ -19,7 +19,7 @@ use super::{boxed, engine_closed};
 use crate::adapters::storage_fs::load_time;
 use crate::core::crdt::Replica;
 use crate::core::supervisor::{Calls, PATIENCE_MS, Phase, Role, Supervisor};
-use crate::core::types::error::{Error, ErrorKind, Result};
+use crate::core::types::error::{Cause, Error, ErrorKind, Result};
 use crate::network::node::SavedMachine;
 use crate::network::protocol::StoreRow;
 use crate::stores::config::{ClusterOptions, Config, RaftRole};
@@ -218,7 +218,8 @@ impl SupervisedNode {
         }
         let cause = match route.and_then(OpenNode::node) {
             Some(node) => node.handle().published().borrow().stopped.clone(),
-            None if error.detail("reason").is_some() => None,
+            // The error already says what is wrong.
+            None if error.needs_action() => None,
             None => {
                 let holder =
                     self.folders().holder().map(|it| format!("the data folder is held by {it}"));
@@ -228,7 +229,7 @@ impl SupervisedNode {
             }
         };
         // A node alone elects itself at once.
-        let is_member = self.config.has_any_store && error.message().contains("has no leader");
+        let is_member = self.config.has_any_store && error.cause() == Some(Cause::NoLeader);
         let advice =
             "the folder seems to be that of a cluster's member; connect to the cluster instead";
         cause.into_iter().chain(is_member.then(|| advice.to_owned())).fold(error, Error::context)
@@ -340,7 +341,7 @@ impl State {
         (has_failed || self.supervisor.rejects_calls()).then(|| match error.kind() {
             // A later start may succeed, so the watches and locks of a running program have to go on.
             ErrorKind::Internal if self.supervisor.role().is_some() => {
-                Err(Error::unavailable(error.message()))
+                Err(Error::unavailable(error.message()).with_cause(error.cause()))
             }
             _ => Err(error.clone()),
         })

@@ -14,7 +14,7 @@ use crate::core::types::clock::Clock as _;
 #[cfg(feature = "sql")]
 use crate::core::types::entry::Condition;
 use crate::core::types::entry::{Entry, PutOptions};
-use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
+use crate::core::types::error::{Cause, Error, ErrorKind, Outcome, Result};
 use crate::core::types::value::Value;
 use crate::stores::store::lock_lines::{Member as _, Ticket, has_lost_folder, lock_value};
 use crate::stores::store::warning::warn_caller;
@@ -107,7 +107,8 @@ impl Task {
             let length_ms = self.shared.now_ms().saturating_sub(sent_ms);
             let is_overdue =
                 patience.record(&self.shared.state.borrow().holder, request, length_ms);
-            let is_abandoned = is_overdue && result.as_ref().is_err_and(Error::is_after_silence);
+            let cause = result.as_ref().err().and_then(Error::cause);
+            let is_abandoned = is_overdue && cause == Some(Cause::Silence);
             let proof = self.prove(&mut result, &value).await;
             let (answer, entry, error) = match result {
                 Ok((answer, entry)) => (answer, entry, None),
@@ -289,14 +290,14 @@ impl Task {
 
 fn answer_for_error(request: Request, error: &Error) -> Answer {
     use ErrorKind::{AlreadyExists, Conflict, NotFound};
-    let reason = error.detail("reason").and_then(Value::as_str);
+    let is_forgotten = matches!(error.cause(), Some(Cause::Forgotten | Cause::SessionExpired));
     let is_unknown = error.outcome() == Some(Outcome::Unknown);
     match request {
         Request::Read if has_lost_folder(error) => Answer::Absent,
         Request::Read if error.retryable() => Answer::Failed,
         Request::Read => Answer::Refused,
         _ if matches!(error.kind(), AlreadyExists | Conflict | NotFound) => Answer::Rejected,
-        _ if matches!(reason, Some("forgotten" | "session_expired")) => Answer::Unresolvable,
+        _ if is_forgotten => Answer::Unresolvable,
         _ if is_unknown => Answer::Unknown,
         Request::Resolve => Answer::Unresolvable,
         _ if error.retryable() && !has_lost_folder(error) => Answer::Failed,

@@ -20,9 +20,8 @@ use crate::core::kv::QualifiedKey;
 use crate::core::storage::SharedDisk as _;
 use crate::core::types::clock::{Clock as _, UnixMillis};
 use crate::core::types::entry::{Key, Ttl};
-use crate::core::types::error::{Error, Result};
+use crate::core::types::error::{Cause, Error, Result};
 use crate::core::types::keyspace::Keyspace;
-use crate::core::types::value::Value;
 use crate::network::client::{Client, ClientOptions};
 use crate::network::node::{
     NewCluster, RandomNumbers, SavedMachine, read_machine, read_replica, rebuild_replica,
@@ -131,9 +130,7 @@ async fn connect_to_healthy_member(
     // Only a write shows that the member has joined, and has merged no timestamp from the future.
     let probe = QualifiedKey::new(&Keyspace::new("plimsoll-repair-clock")?, &Key::new("probe")?);
     match client.replica_delete(Durable, probe, TIMEOUT).await {
-        Err(error) if error.detail("reason").and_then(Value::as_str) == Some("clock") => {
-            Err(all_ahead)
-        }
+        Err(error) if error.cause() == Some(Cause::Clock) => Err(all_ahead),
         written => written.map(|_| client),
     }
 }
