@@ -121,7 +121,8 @@ mod tests {
         use crate::core::update::{Next, after_failure};
 
         let outage = Error::unavailable("x");
-        let explained = outage.clone().with_detail("reason", "of_a_later_release");
+        let unknown_reason = "of_a_later_release";
+        let explained = outage.clone().with_detail("reason", unknown_reason);
         assert_eq!(after_failure(&explained, false), Next::StartOverLater);
         assert_eq!(after_failure(&outage.with_cause(Cause::Full), false), Next::Fail);
     }
