@@ -4,6 +4,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Stdio;
+use std::time::{Duration, Instant};
 
 use crate::support::processes::{PATIENCE, Processes};
 use crate::support::program::{Signal, ended, plimsoll, run};
@@ -87,13 +88,117 @@ fn two_empty_replicas_become_ready_and_name_the_missing_member() {
 }
 
 #[test]
-fn running_node_is_removed_with_a_warning_and_is_not_ready() {
-    let mut processes = cluster(Processes::made());
+fn running_node_is_removed_without_a_warning_and_refuses_calls() {
+    let mut processes = Processes::start();
+    let store = "crdt-durable:sessions";
+    prints(&processes, 2, &["set", store, "early", "kept"], "true");
+    prints(&processes, 0, &["get", store, "early"], "kept");
     prints(&processes, 0, &["member", "demote", "n3"], "set raft.eligible to false");
-    prints(&processes, 0, &["member", "remove", "n3"], "had not yet passed on are lost");
+    remove_without_a_warning(&processes, "n3");
     readyz_says(&processes, 2, "was removed from the cluster");
-    processes.kill(2);
+
+    for call in
+        [&["get", "s", "k"][..], &["set", "s", "k", "v"], &["watch", "s"], &["get", store, "early"]]
+    {
+        let started = Instant::now();
+        let (is_done, text) = processes.cli_at([2], call);
+        assert!(!is_done && text.contains("this node was removed"), "{call:?}: {text}");
+        assert!(started.elapsed() < Duration::from_secs(4), "{call:?} has waited for its timeout");
+    }
+    // A client with another address moves on.
+    let (is_done, text) = processes.cli_at([2, 0], &["set", "s", "k", "v"]);
+    assert!(is_done, "{text}");
+
+    // The node knows of its removal, so only an export reads its folder.
+    let (_, text) = processes.cli_at([2], &["export", store]);
+    assert!(text.contains("this node was removed"), "{text}");
+    for is_running in [true, false] {
+        for (location, store) in
+            [("--folder=c/n3/data", store), ("--config=c/n3/plimsoll.yaml", "app:sessions")]
+        {
+            let export = run(&processes.folder, &["export", location, store]);
+            assert!(export.code == 0 && export.stdout.contains("early"), "{export:?}");
+            assert!(export.stderr.contains("never import them whole"), "{export:?}");
+            let get = run(&processes.folder, &["get", location, store, "early"]);
+            assert!(get.stderr.contains("this node was removed"), "{get:?}");
+        }
+        if is_running {
+            processes.kill(2);
+        }
+    }
     prints(&processes, 0, &["status"], "1 of 1");
+}
+
+fn remove_without_a_warning(processes: &Processes, name: &str) {
+    // The leader may still be busy with another change of the members.
+    let text =
+        processes.wait(PATIENCE, || match processes.cli_at([0], &["member", "remove", name]) {
+            (true, text) => Ok(text),
+            (false, text) => Err(text),
+        });
+    assert_eq!(text, "done\n");
+}
+
+/// Removes `n3`, and checks that the command warns of its writes.
+fn remove_with_a_warning(processes: &Processes, asked: &[usize]) {
+    let (is_done, text) = processes.cli_at(asked.iter().copied(), &["member", "remove", "n3"]);
+    assert!(is_done && text.contains("nobody can confirm"), "{text}");
+    assert!(text.contains("keep its data folder") && text.contains("Never import"), "{text}");
+}
+
+#[test]
+fn crash_after_a_clean_restart_makes_the_removal_warn() {
+    let mut processes = cluster(Processes::made());
+    processes.signal(2, Signal::TERM);
+    processes.ended(2);
+    processes.run(2);
+    readyz_says(&processes, 2, "200 OK");
+    processes.kill(2);
+    processes.serves();
+    remove_with_a_warning(&processes, &[0, 1, 2]);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn node_that_only_clients_reach_is_removed_with_a_warning_and_its_folder_has_the_writes() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let mut processes = Processes::made();
+    let links = processes.link(runtime.handle());
+    let mut processes = cluster(processes);
+    prints(&processes, 2, &["set", "crdt-durable:kept", "early", "1"], "true");
+
+    // The farewell of this stop is the last that the others hear of the node.
+    processes.signal(2, Signal::TERM);
+    processes.ended(2);
+    links.cut([(0, 2), (2, 0), (1, 2), (2, 1)]);
+    processes.run(2);
+    prints(&processes, 2, &["set", "crdt-durable:kept", "late", "2"], "true");
+    prints(&processes, 0, &["get", "s", "k"], "absent");
+    remove_with_a_warning(&processes, &[0, 1, 2]);
+
+    processes.kill(2);
+    let export = run(&processes.folder, &["export", "--folder=c/n3/data", "crdt-durable:kept"]);
+    assert!(export.code == 0 && export.stdout.contains("late"), "{export:?}");
+}
+
+#[test]
+fn member_list_without_a_leader_asks_the_node_that_knows_the_members() {
+    let mut processes = cluster(Processes::made());
+    processes.kill(0);
+    processes.kill(2);
+    fs::remove_dir_all(processes.folder.path().join("c/n1/data")).unwrap();
+    processes.run(0);
+    prints(&processes, 0, &["member", "list"], "belongs to no cluster yet");
+    // In one of the two orders, the search for a leader ends on the empty node.
+    std::thread::scope(|scope| {
+        for order in [[0, 1], [1, 0]] {
+            let processes = &processes;
+            scope.spawn(move || {
+                let (is_done, text) = processes.cli_at(order, &["member", "list"]);
+                assert!(is_done && text.contains("n3"), "{order:?}: {text}");
+            });
+        }
+    });
 }
 
 /// Stops a node while a client writes to it. Returns the keys that it has acknowledged.
@@ -118,14 +223,14 @@ fn stop_under_writes(processes: &mut Processes, node: usize, prefix: &str) -> Ve
 fn steps_of_the_manual_remove_two_nodes_and_lose_no_write() {
     let mut processes = cluster(Processes::made());
     let mut keys = stop_under_writes(&mut processes, 2, "third");
-    prints(&processes, 0, &["member", "remove", "n3"], "done");
+    remove_without_a_warning(&processes, "n3");
 
     keys.extend(stop_under_writes(&mut processes, 1, "voter"));
     processes.edit(1, |line| line.replace("  raft:", "  raft:\n    eligible: false"));
     processes.run(1);
     prints(&processes, 0, &["member", "list"], "learner");
     keys.extend(stop_under_writes(&mut processes, 1, "learner"));
-    prints(&processes, 0, &["member", "remove", "n2"], "done");
+    remove_without_a_warning(&processes, "n2");
 
     readyz_says(&processes, 0, "200 OK");
     for key in &keys {

@@ -6,10 +6,14 @@
 //! 1: envelope                             see `docs/design/crdt.md`
 //! 2: hint: sender: fixed, set of writes   recent writes that the sender has
 //! 3: pull: sender: fixed, set of writes   writes that the sender requests
+//! 4: farewell: sender: fixed, its start, set of volatile writes, set of durable writes
 //! ```
+//!
+//! A release without farewells counts one as malformed, and ignores it.
 
 use bytes::Bytes;
 
+use super::farewell::Farewell;
 use crate::core::crdt::{Body, Envelope, MemberId, WriteIdSet};
 use crate::core::types::codec::{DecodeError, Reader, Writer};
 
@@ -18,6 +22,7 @@ const FAILURE_DETECTOR_PACKET: u8 = 0;
 const ENVELOPE: u8 = 1;
 const HINT: u8 = 2;
 const PULL: u8 = 3;
+const FAREWELL: u8 = 4;
 
 // Kinds of replicas.
 const VOLATILE: u8 = 0;
@@ -51,6 +56,8 @@ pub(super) enum Message {
     FailureDetector(Bytes),
     /// Message for one of this node's two CRDT replicas: the in-memory one or the on-disk one.
     Replica(ReplicaKind, Incoming),
+    /// Last report of a node that accepts no more writes.
+    Farewell(Farewell),
 }
 
 /// A message that a replica receives from another member.
@@ -84,6 +91,17 @@ impl Message {
         if message_type == FAILURE_DETECTOR_PACKET {
             let packet = reader.raw(reader.remaining(), "a packet")?;
             return Ok(Self::FailureDetector(packet));
+        }
+
+        if message_type == FAREWELL {
+            let farewell = Farewell {
+                sender: MemberId(reader.fixed("a member")?),
+                start: reader.unsigned("the number of a start")?,
+                volatile: WriteIdSet::decode(&mut reader)?,
+                durable: WriteIdSet::decode(&mut reader)?,
+            };
+            reader.finish("the end of the message")?;
+            return Ok(Self::Farewell(farewell));
         }
 
         // All other messages are for one of the node's two replicas. The next byte selects it.
@@ -157,6 +175,16 @@ impl Outgoing {
         }
         writer.finish()
     }
+}
+
+pub(super) fn encode_farewell(farewell: &Farewell) -> Bytes {
+    let mut writer = Writer::with_capacity(64);
+    writer.byte(FAREWELL);
+    writer.fixed(farewell.sender.0);
+    writer.unsigned(farewell.start);
+    farewell.volatile.encode(&mut writer);
+    farewell.durable.encode(&mut writer);
+    writer.finish()
 }
 
 /// Wraps a packet of the failure detector in a gossip message.

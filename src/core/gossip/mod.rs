@@ -4,7 +4,7 @@
 //! replica of the node (see [`crate::crdt`]), `dissemination` decides what to send to which
 //! members, and when. `docs/design/gossip.md` describes the protocol.
 //! From the `contacts` of a replica, `copying` decides when its node is ready, and `departure` when
-//! the node may stop.
+//! the node may stop. With a `farewell`, the others can confirm that they have all of its writes.
 //!
 //! The module does no IO: the caller passes in the time and the received messages, and sends the
 //! messages that the node returns. All random choices come from one seed.
@@ -37,6 +37,7 @@ mod copying;
 mod departure;
 mod dissemination;
 mod failure_detector;
+mod farewell;
 mod fetcher;
 #[doc(hidden)]
 pub mod folder;

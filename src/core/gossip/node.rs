@@ -16,8 +16,11 @@ use super::call_context::CallContext;
 use super::copying::CopyState;
 use super::dissemination::Disseminator;
 use super::failure_detector::{FailureDetector, KnownPeer};
+use super::farewell::{Farewell, Farewells};
 use super::lag::Lag;
-use super::message::{Message, Outgoing, ReplicaKind, encode_failure_detector_packet};
+use super::message::{
+    Message, Outgoing, ReplicaKind, encode_failure_detector_packet, encode_farewell,
+};
 use super::peer::Peer;
 use super::random::Random;
 use crate::core::crdt::{MemberId, MemberList, Replica, ReplicaRejection, WriteResult};
@@ -45,6 +48,7 @@ pub struct Node {
     disseminators: BTreeMap<ReplicaKind, Disseminator>,
     /// All other members of the cluster. Empty if this node is not a member.
     other_members: BTreeSet<MemberId>,
+    farewells: Farewells,
     random: Random,
     /// Messages to send, each with its [`Outgoing::is_bulk`].
     outbox: VecDeque<(Transmit, bool)>,
@@ -62,6 +66,7 @@ impl Node {
             failure_detector: FailureDetector::new(me, seed),
             disseminators: BTreeMap::new(),
             other_members: BTreeSet::new(),
+            farewells: Farewells::default(),
             // Invert the seed, so that we don't repeat the failure detector's random numbers.
             random: Random::new(!seed),
             outbox: VecDeque::new(),
@@ -95,6 +100,12 @@ impl Node {
         // A node that is not a member exchanges no writes with members.
         let mut others = list.members.clone();
         let is_member = others.remove(&self.me().id);
+        // The operator asks for a farewell just after the removal, so it lasts until the next change.
+        if others != self.other_members {
+            self.farewells.retain(|farewell| {
+                others.contains(&farewell.sender) || self.other_members.contains(&farewell.sender)
+            });
+        }
         self.other_members = if is_member { others } else { BTreeSet::new() };
         for disseminator in self.disseminators.values_mut() {
             disseminator.set_list(list, now);
@@ -155,7 +166,13 @@ impl Node {
                     disseminator.handle(message, context);
                 });
             }
+            Message::Farewell(farewell) => self.farewells.record(farewell),
         }
+        // A node that has started again may have new writes.
+        self.farewells.retain(|farewell| {
+            let sender = self.failure_detector.known_peer(farewell.sender);
+            sender.is_none_or(|sender| sender.peer.start <= farewell.start)
+        });
         Ok(())
     }
 
@@ -373,6 +390,37 @@ impl Node {
         for kind in [ReplicaKind::Volatile, ReplicaKind::Durable] {
             self.with_disseminator(kind, now, |it, context| it.leave(kind, context));
         }
+    }
+
+    /// Tells all members which writes this node has. It must accept no more until it starts again.
+    pub(crate) fn say_farewell(&mut self) {
+        // The disk may hold writes of a replica that has not started.
+        let Some(volatile) = self.replica(ReplicaKind::Volatile) else { return };
+        let Some(durable) = self.replica(ReplicaKind::Durable) else { return };
+        let bytes = encode_farewell(&Farewell {
+            sender: self.me().id,
+            start: self.me().start,
+            volatile: volatile.received_writes().clone(),
+            durable: durable.received_writes().clone(),
+        });
+        // Unlike `other_members`, the replica also knows the members after this node's removal.
+        let members: Vec<_> = durable.other_members().collect();
+        for to in members {
+            let receiver = self.failure_detector.known_peer(to);
+            let address = receiver.map(|receiver| Arc::clone(&receiver.peer.address));
+            self.outbox.push_back((Transmit { to, address, bytes: bytes.clone() }, false));
+        }
+    }
+
+    /// Returns true if a member has said farewell, and this node has all of its writes.
+    pub(crate) fn has_all_writes_of(&self, member: MemberId) -> bool {
+        [ReplicaKind::Volatile, ReplicaKind::Durable].into_iter().all(|kind| {
+            let Some(writes) = self.farewells.writes_of(member, kind) else { return false };
+            let Some(replica) = self.replica(kind) else { return false };
+            // The copy of a node that was removed itself is of no use to the cluster.
+            replica.check_readable() != Err(ReplicaRejection::Removed)
+                && writes.is_subset(replica.received_writes())
+        })
     }
 
     /// Returns false while the node waits for confirmations after [`Node::leave`].

@@ -100,6 +100,8 @@ pub use request::{
     AppliedCommand, Failure, FailureReason, MemberChange, Request, RequestId, RequestOrigin,
     Response, Success,
 };
+#[cfg(feature = "node")]
+pub(crate) use request::{NO_LEADER, REMOVED};
 pub use state::first_snapshot;
 #[cfg(feature = "node")]
 pub(crate) use state::{FIRST_INDEX, MEMBER_BYTES_MIN, read_member, write_member};

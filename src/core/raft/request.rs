@@ -14,6 +14,10 @@ use crate::core::types::limits::RAFT_REQUESTS_MAX;
 
 /// Start of the message of a write beyond the quota. It passes through older nodes as text.
 pub(super) const FULL: &str = "the store is full";
+/// Message of a call on a removed node. It travels as `NoNode`, for which all releases try another node.
+pub(crate) const REMOVED: &str = "this node was removed from the cluster";
+/// Message of [`FailureReason::NoLeader`].
+pub(crate) const NO_LEADER: &str = "the cluster has no leader";
 
 /// Id of a request to a node. Ids must not repeat while the node runs, but may after a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -152,9 +156,7 @@ impl Failure {
             FailureReason::Timeout => {
                 Error::new(ErrorKind::Timeout, "the cluster did not answer in time")
             }
-            FailureReason::NoLeader => {
-                Error::unavailable("the cluster has no leader").with_cause(Cause::NoLeader)
-            }
+            FailureReason::NoLeader => Error::unavailable(NO_LEADER).with_cause(Cause::NoLeader),
             FailureReason::Busy => Error::new(
                 ErrorKind::RateLimited,
                 format!("more than {RAFT_REQUESTS_MAX} requests wait at this node"),
@@ -162,6 +164,9 @@ impl Failure {
             .with_detail("limit", i64::try_from(RAFT_REQUESTS_MAX).unwrap_or(i64::MAX)),
             FailureReason::Refused(why) => Error::invalid(why.clone()),
             FailureReason::Stopped => Error::unavailable("the node has stopped"),
+            FailureReason::NoNode(why) if why == REMOVED => {
+                Error::unavailable(REMOVED).with_cause(Cause::Removed)
+            }
             // The client could not reach any node.
             FailureReason::NoNode(why) => Error::unavailable(why.clone()),
         };

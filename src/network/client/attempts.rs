@@ -72,7 +72,11 @@ impl Dialer {
         if is_local { BACKOFF_MIN } else { usual }
     }
 
-    async fn connect(self, address: String, needs_leader: bool) -> Result<Found, TransportError> {
+    pub async fn connect(
+        self,
+        address: String,
+        needs_leader: bool,
+    ) -> Result<Found, TransportError> {
         let started = Instant::now();
         let connection = self.options.connect(&self.names, &address).await?;
         let mut connection = self.own_cluster.admit(connection).await?;

@@ -231,6 +231,23 @@ impl Client {
         }
     }
 
+    /// Sends a request once to each node, on a new connection. Returns the responses that arrive in time.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn ask_each_node(
+        &self,
+        request: &ClientRequest,
+        timeout: Duration,
+    ) -> Vec<ClientResponse> {
+        let questions = self.resolve_names().await.into_iter().map(async |address| {
+            let question = async {
+                let mut found = self.shared.dialer.clone().connect(address, false).await.ok()?;
+                own_cluster::ask(&mut found.connection, request.clone()).await
+            };
+            tokio::time::timeout(timeout, question).await.ok().flatten()
+        });
+        futures_util::future::join_all(questions).await.into_iter().flatten().collect()
+    }
+
     /// Returns the cluster's `raft.clock_bound` and `raft.election_timeout`, if a node has named them.
     #[cfg(feature = "store")]
     pub(crate) fn timing(&self) -> Option<[Duration; 2]> {

@@ -17,7 +17,7 @@ use tracing::{info, warn};
 use super::events::{DISK, RAFT};
 use super::options::NodeOptions;
 use crate::core::raft::sole_member::Service;
-use crate::core::raft::{Failure, FailureReason, LOSES_LONG_MESSAGES};
+use crate::core::raft::{Failure, FailureReason, LOSES_LONG_MESSAGES, REMOVED};
 use crate::core::storage::Disk;
 use crate::core::types::limits::{NODE_STALL_MS_MAX, exceeds, reaches};
 use crate::network::protocol::MET_ANOTHER_CLUSTER;
@@ -53,6 +53,7 @@ impl Health {
     #[cfg(any(feature = "http", feature = "store"))]
     pub const fn problem(self) -> Option<&'static str> {
         match self {
+            Self { is_removed: true, .. } => Some(REMOVED),
             Self { is_disk_stalled: true, .. } => Some("the disk of the node does not respond"),
             Self { is_behind: true, .. } => Some("the node gets no answers from a leader"),
             Self { loses_long_messages: true, .. } => Some(LOSES_LONG_MESSAGES),

@@ -61,6 +61,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const FLUSH_FRAMES_MAX: usize = 256;
 /// Time after which a name that has led to a node with another address is resolved again.
 const OTHER_ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest time for which a node that stops waits until its last frames have left.
+const LAST_FRAMES_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// All outgoing connections of a node, by address.
 pub(super) struct Links {
@@ -232,6 +234,19 @@ impl Links {
             && bulk.status.queued_bytes.load(Ordering::Relaxed) == 0
         {
             self.enqueue(bulk, Frame::Keepalive);
+        }
+    }
+
+    /// Waits a moment until the open connections have taken the short frames from their queues.
+    pub async fn wait_until_sent(&mut self) {
+        let deadline = Instant::now() + LAST_FRAMES_TIMEOUT;
+        let is_sending = |link: &Link| {
+            let status = &link.quick.status;
+            status.is_connected.load(Ordering::Relaxed)
+                && status.queued_bytes.load(Ordering::Relaxed) > 0
+        };
+        while self.links.values().any(is_sending) && Instant::now() < deadline {
+            sleep_until(Instant::now() + Duration::from_millis(1)).await;
         }
     }
 

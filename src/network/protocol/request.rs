@@ -33,6 +33,7 @@ const REPLICA: u8 = 10;
 const REPLICA_BACKUP: u8 = 11;
 const SETTLE: u8 = 12;
 const STORES: u8 = 13;
+const HAS_WRITES_OF: u8 = 14;
 
 /// Minimum encoded size of a membership change, in bytes.
 const CHANGE_BYTES_MIN: usize = 9;
@@ -79,6 +80,10 @@ pub enum ClientRequest {
     /// Request to finish the writes of the clients that have left. It needs format version 4.
     Settle,
     Stores(StoresQuery),
+    /// Asks whether a member accepts no more CRDT writes, and the node has all that the member had.
+    ///
+    /// An older node closes the connection, so this request needs a connection of its own.
+    HasWritesOf(RaftId),
 }
 
 /// Kind of read from the state machine.
@@ -167,6 +172,10 @@ impl ClientRequest {
                 writer.byte(TRANSFER_LEADERSHIP);
                 writer.fixed(new_leader.0);
             }
+            Self::HasWritesOf(member) => {
+                writer.byte(HAS_WRITES_OF);
+                writer.fixed(member.0);
+            }
             Self::Backup => writer.byte(BACKUP),
             Self::ReplicaBackup => writer.byte(REPLICA_BACKUP),
             Self::Settle => writer.byte(SETTLE),
@@ -200,6 +209,7 @@ impl ClientRequest {
             STATUS => Self::Status,
             CHANGE_MEMBERS => Self::Change(decode_member_changes(reader)?),
             TRANSFER_LEADERSHIP => Self::Transfer(RaftId::read(reader)?),
+            HAS_WRITES_OF => Self::HasWritesOf(RaftId::read(reader)?),
             BACKUP => Self::Backup,
             REPLICA_BACKUP => Self::ReplicaBackup,
             SETTLE => Self::Settle,

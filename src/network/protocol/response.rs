@@ -15,11 +15,11 @@ use crate::core::kv::wire::{
     encode_key, encode_record, encode_result, encode_version,
 };
 use crate::core::kv::{CommandResult, KeyPage, MachinePage, QualifiedKey, Record, RevisionChange};
-use crate::core::raft::{Failure, FailureReason};
+use crate::core::raft::{Failure, FailureReason, NO_LEADER};
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::{Reader, Writer};
 use crate::core::types::entry::Version;
-use crate::core::types::error::{Error, ErrorKind, Outcome};
+use crate::core::types::error::{Cause, Error, ErrorKind, Outcome};
 use crate::core::types::value::Value;
 
 /// Frame type of a response.
@@ -503,7 +503,9 @@ fn read_error(reader: &mut Reader) -> Decoded<Error> {
 
     let has_reason = read_flag(reader)?;
     if !has_reason {
-        return Ok(error);
+        // This cause has no reason, so only the message carries it.
+        let cause = (error.message() == NO_LEADER).then_some(Cause::NoLeader);
+        return Ok(error.with_cause(cause));
     }
     Ok(error.with_detail("reason", reader.text("a reason")?))
 }

@@ -124,6 +124,7 @@ fn client_frames() -> Vec<(&'static str, ClientFrame)> {
         ("backup", request(ClientRequest::Backup)),
         ("replica backup", request(ClientRequest::ReplicaBackup)),
         ("settle", request(ClientRequest::Settle)),
+        ("has writes of", request(ClientRequest::HasWritesOf(RaftId(0x0707_0707_0707_0707)))),
         ("stores", request(ClientRequest::Stores(super::StoresQuery::Named("app".into())))),
         ("get of replica", to_replica(ReplicaKind::Volatile, ReplicaRequest::Get(key("k")))),
         ("has of replica", to_replica(ReplicaKind::Durable, ReplicaRequest::Has(key("k")))),

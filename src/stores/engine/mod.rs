@@ -299,6 +299,14 @@ impl Plimsoll {
         }
     }
 
+    /// Lets later reads use the durable CRDT stores in the folder of a removed member.
+    #[cfg(feature = "cli")]
+    pub(crate) fn read_after_removal(&self) {
+        if let Ok(owner) = self.shared.resources.node() {
+            owner.node.reads_after_removal.store(true, std::sync::atomic::Ordering::Relaxed);
+        }
+    }
+
     /// Returns the ids of the stores that the actor may open, in order.
     pub fn store_ids(&self) -> impl Iterator<Item = &str> {
         let ids = self.shared.resources.store_ids();

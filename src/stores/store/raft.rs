@@ -36,7 +36,7 @@ use crate::core::types::entry::{
     Change, Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read,
     Shapes, Version,
 };
-use crate::core::types::error::{Error, Outcome, Result};
+use crate::core::types::error::{Cause, Error, Outcome, Result};
 use crate::core::types::keyspace::Keyspace;
 use crate::core::types::value::{Shape, Value};
 use crate::network::client::{Client, ClientWatch};
@@ -429,7 +429,9 @@ impl ChangeSource for LocalChangeSource {
                 }
                 // A watch outlasts a time without a leader, but a hung disk or a refusal may last.
                 let is_stuck = |health: &Health| {
-                    (health.is_behind && health.is_disk_stalled) || health.check_service().is_err()
+                    (health.is_behind && health.is_disk_stalled)
+                        || health.is_removed
+                        || health.check_service().is_err()
                 };
                 tokio::select! {
                     biased;
@@ -437,7 +439,8 @@ impl ChangeSource for LocalChangeSource {
                     Ok(health) = self.health.wait_for(is_stuck) => {
                         let problem = health.problem().unwrap_or_default();
                         let message = format!("{problem}; resume the watch on another node");
-                        return Err(Error::unavailable(message));
+                        let cause = health.is_removed.then_some(Cause::Removed);
+                        return Err(Error::unavailable(message).with_cause(cause));
                     }
                 }
             }

@@ -356,6 +356,14 @@ impl Replica {
         Ok(())
     }
 
+    /// Makes a copy of a removed member's replica readable. The copy must never exchange messages.
+    #[cfg(all(feature = "node", feature = "store"))]
+    pub(crate) fn ignore_removal(&mut self) {
+        let mut list = MemberList::clone(&self.state.member_list);
+        list.members.insert(self.state.own_id);
+        self.state.set_member_list(Arc::new(list));
+    }
+
     fn check_writable(&self) -> Result<(), ReplicaRejection> {
         if !self.state.is_member() {
             return Err(ReplicaRejection::Removed);

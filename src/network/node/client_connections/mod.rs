@@ -39,6 +39,7 @@ use super::presence::Presence;
 use super::replica_driver::ClusterMembers;
 use super::replica_requests;
 use crate::adapters::transport::{Arrival, FrameReceiver, FrameSender, RECEIPTS_FORMAT};
+use crate::core::crdt::MemberId;
 use crate::core::kv::{Command, FIRST_FORMAT, KeyRef, QualifiedKey, Record, StateMachine};
 use crate::core::raft::{Failure, FailureReason, Request, Success};
 use crate::core::types::error::{Error, ErrorKind};
@@ -349,6 +350,11 @@ impl RunningRequest {
             ClientRequest::Status => self.status().await,
             ClientRequest::Settle => {
                 Box::pin(self.node.settle(time_left(self.deadline))).await.map(ClientResponse::Has)
+            }
+            ClientRequest::HasWritesOf(member) => {
+                let answer = self.node.crdt().has_all_writes_of(MemberId(member.0));
+                let answer = timeout(time_left(self.deadline), answer).await;
+                Ok(ClientResponse::Has(answer.unwrap_or(false)))
             }
             ClientRequest::Stores(query) => {
                 let rows = Box::pin(self.node.stores(query, time_left(self.deadline))).await;

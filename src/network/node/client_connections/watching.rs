@@ -23,6 +23,7 @@ use crate::core::types::error::{Error, Result};
 use crate::core::types::keyspace::Keyspace;
 use crate::core::types::limits::{limit, reaches};
 use crate::network::node::handle::PublishedState;
+use crate::network::node::health::Health;
 use crate::network::protocol::ClientResponse;
 
 /// Maximum number of changes that a watch (a client's subscription to key changes) reads at once.
@@ -150,10 +151,13 @@ impl<'a> Watch<'a> {
                 return Err(WatchEnd::Stopped);
             }
             let mut health = self.request.node.health.clone();
+            let gets_no_changes = |health: &Health| {
+                health.is_behind || health.is_removed || health.check_service().is_err()
+            };
             return tokio::select! {
                 biased;
                 result = self.wait_for_changes() => result,
-                Ok(_) = health.wait_for(|it| it.is_behind || it.check_service().is_err()) => Err(WatchEnd::Behind),
+                Ok(_) = health.wait_for(gets_no_changes) => Err(WatchEnd::Behind),
             };
         }
 

@@ -51,7 +51,9 @@ use crate::adapters::system;
 use crate::core::kv::WatchScanner;
 use crate::core::raft::disk::DiskWork;
 use crate::core::raft::sole_member::Service;
-use crate::core::raft::{self, Body, Envelope, Identity, Member, Now, RaftId, RequestId};
+use crate::core::raft::{
+    self, Body, Envelope, Failure, FailureReason, Identity, Member, Now, REMOVED, RaftId, RequestId,
+};
 use crate::core::storage::{Recovered, SharedDisk, Storage};
 use crate::core::types::limits::{NODE_STALL_MS_MAX, exceeds, limit, reaches};
 use bootstrap::{MemberStart, fail_requests};
@@ -464,6 +466,10 @@ impl RunningMember {
                 }
 
                 // Requests of clients, and of the program that runs the node.
+                Input::Request(mut request) if self.node.is_removed() => {
+                    let reason = FailureReason::NoNode(REMOVED.to_owned());
+                    request.response_sender.send(Err(Failure::without_effect(reason)));
+                }
                 Input::Request(mut request)
                     if self.lookout.sole_member.service() != Service::Serves =>
                 {

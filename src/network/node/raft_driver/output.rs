@@ -10,7 +10,7 @@ use super::RunningMember;
 use crate::core::crdt::{MemberId, MemberList};
 use crate::core::raft::disk::DiskWork;
 use crate::core::raft::sole_member::Service;
-use crate::core::raft::{Envelope, RaftId, StateChange, Success};
+use crate::core::raft::{Envelope, FailureReason, REMOVED, RaftId, StateChange, Success};
 use crate::network::node::events::{NODE, SNAPSHOT};
 use crate::network::node::format::FormatPhase;
 use crate::network::node::frames::Frame;
@@ -213,7 +213,14 @@ impl RunningMember {
     }
 
     fn send_responses(&mut self) {
-        while let Some(response) = self.node.poll_response() {
+        while let Some(mut response) = self.node.poll_response() {
+            // A request from before the notice of the removal has waited in vain. Its outcome stays.
+            if let Err(failure) = &mut response.result
+                && self.node.is_removed()
+                && matches!(failure.reason, FailureReason::Timeout | FailureReason::NoLeader)
+            {
+                failure.reason = FailureReason::NoNode(REMOVED.to_owned());
+            }
             self.probe.take_if(|probe| *probe == response.request);
             if matches!(response.result, Ok(Success::Read { .. })) {
                 self.driver.monitor.record_progress(&self.driver.options);

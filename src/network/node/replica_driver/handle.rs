@@ -16,7 +16,7 @@ use crate::core::crdt::{MemberId, Replica, ReplicaRejection, WriteResult};
 use crate::core::gossip::{CopyState, ReplicaKind};
 use crate::core::kv::QualifiedKey;
 use crate::core::raft::sole_member::Service;
-use crate::core::raft::{Failure, FailureReason};
+use crate::core::raft::{Failure, FailureReason, REMOVED};
 use crate::core::types::clock::{Clock, UnixMillis};
 use crate::core::types::entry::Ttl;
 use crate::core::types::error::{Cause, Error, Outcome, Result};
@@ -53,6 +53,7 @@ pub(super) enum Request {
     /// Passes the writes on before a stop, and drops the sender afterwards.
     #[cfg_attr(not(feature = "store"), allow(dead_code, reason = "only an engine sends it"))]
     Leave(oneshot::Sender<()>),
+    HasWritesOf(MemberId, oneshot::Sender<bool>),
     Status(oneshot::Sender<Box<CrdtStatus>>),
 }
 
@@ -321,7 +322,7 @@ impl CrdtHandle {
         self.published.borrow().durability.check(kind, namespace)
     }
 
-    /// Waits until a replica can be read. Also returns if the node has stopped or has no replicas.
+    /// Waits until a replica can be read. Also returns if the node has stopped, was removed or has no replicas.
     pub(crate) async fn until_readable(&self, kind: ReplicaKind) {
         // A node without a disk runs no replicas, so the wait would never end.
         if !self.has_disk {
@@ -332,7 +333,8 @@ impl CrdtHandle {
         // after each change. Waiting on that channel takes a receiver of our own.
         let mut receiver = self.published.clone();
         let is_readable_or_stopped = |copies: &PublishedReplicas| {
-            copies.readable_replica(kind).is_ok() || copies.stop_reason.is_some()
+            matches!(copies.readable_replica(kind), Ok(_) | Err(ReplicaRejection::Removed))
+                || copies.stop_reason.is_some()
         };
 
         // The wait fails if the background task is gone. We then have nothing to wait for either.
@@ -365,6 +367,13 @@ impl CrdtHandle {
         let (status_sender, status_receiver) = oneshot::channel();
         self.requests.send(Request::Status(status_sender)).await.ok()?;
         status_receiver.await.ok().map(|status| *status)
+    }
+
+    /// Returns true if a member accepts no more writes, and this node has all that it had.
+    pub(in crate::network::node) async fn has_all_writes_of(&self, member: MemberId) -> bool {
+        let (sender, answer) = oneshot::channel();
+        _ = self.requests.send(Request::HasWritesOf(member, sender)).await;
+        answer.await.unwrap_or(false)
     }
 
     /// Waits until other members have the writes so far, while the node still serves all calls.
@@ -416,9 +425,7 @@ pub(crate) fn rejection_error(rejection: ReplicaRejection) -> Error {
         ReplicaRejection::NotJoined => {
             (Cause::NotJoined, "the replica has not joined the other replicas yet".to_owned())
         }
-        ReplicaRejection::Removed => {
-            (Cause::Removed, "this node was removed from the cluster".to_owned())
-        }
+        ReplicaRejection::Removed => (Cause::Removed, REMOVED.to_owned()),
         ReplicaRejection::Superseded(other_process) => {
             let start_number = other_process.0;
             let message = format!(

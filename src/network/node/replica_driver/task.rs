@@ -121,6 +121,9 @@ impl ReplicaDriver {
         let stop_reason = result.err().unwrap_or_else(|| "it was closed".to_owned());
         self.publish_stop_reason(stop_reason);
 
+        // The farewell may still be in a queue, which ends with this task.
+        self.context.links.wait_until_sent().await;
+
         // Wait until the last disk writes have ended.
         if let Some(disk) = self.disk {
             disk.shut_down().await;
@@ -228,6 +231,9 @@ impl ReplicaDriver {
                 self.gossip_node.leave(now);
                 self.waiting_for_departure.push(done);
             }
+            Request::HasWritesOf(member, sender) => {
+                _ = sender.send(self.gossip_node.has_all_writes_of(member));
+            }
             Request::Status(status_sender) => {
                 // The caller may have gone away.
                 _ = status_sender.send(Box::new(self.status(now)));
@@ -286,8 +292,13 @@ impl ReplicaDriver {
         let disk = self.disk.as_mut().expect("only a node with a disk has disk events");
         match disk.persister.handle_event(event, &mut self.gossip_node, now) {
             Progress::MetadataInUse { is_list_new } => {
-                // The majority of the members decides which namespaces are durable.
                 if is_list_new {
+                    // The replicas of a removed node reject all further writes.
+                    let list = disk.persister.member_list_in_use();
+                    if list.is_some_and(|list| !list.members.contains(&self.context.own_id)) {
+                        self.gossip_node.say_farewell();
+                    }
+                    // The majority of the members decides which namespaces are durable.
                     self.decide_durability();
                 }
                 // Writes that were blocked by the old timestamp limit may be able to proceed now.

@@ -7,6 +7,7 @@ mod names;
 mod watch;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use tokio::time::Instant;
@@ -15,6 +16,7 @@ use super::boxed;
 use super::node::OpenNode;
 use super::node_options::replica_options;
 use super::supervised::{Call, PATIENCE, SupervisedNode};
+use crate::core::crdt::ReplicaRejection;
 use crate::core::kv::{SessionId, SessionStamp};
 use crate::core::policy::Rights;
 use crate::core::raft::log_time::LeaderClock;
@@ -23,13 +25,18 @@ use crate::core::types::clock::{Clock as _, UnixMillis};
 use crate::core::types::entry::{
     Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Version,
 };
-use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
+use crate::core::types::error::{Cause, Error, ErrorKind, Outcome, Result};
 use crate::core::types::keyspace::Keyspace;
 use crate::core::types::value::{Shape, Value};
 use crate::network::node::{SavedMachine, read_machine, read_replica};
+use crate::stores::store::warning::warn_caller;
 use crate::stores::store::{
     CrdtStore, Info, RaftStore, RawWallClock, ResolvedWrite, SavedStore, Store, Watch, WatchQuery,
 };
+
+const STALE_DATA: &str = "the node was removed from the cluster, so its entries are stale; compare \
+    them with the live store, and never import them whole, because that would overwrite newer \
+    values and revive deleted keys";
 
 #[derive(Clone)]
 pub(super) struct ReplicatedStore {
@@ -108,10 +115,16 @@ impl ReplicatedStore {
                     .map_err(explain)?
                 {
                     None => self.node.is_standalone().then_some(Source::Empty),
-                    // The replica must first fetch data from the other members.
-                    Some(replica) if replica.check_readable().is_err() => None,
-                    Some(replica) => {
-                        Some(Source::Files(SavedStore::Crdt(Box::new(replica), keyspace)))
+                    Some(mut replica) => {
+                        let is_removed = replica.check_readable() == Err(ReplicaRejection::Removed);
+                        if is_removed && self.reads_after_removal() {
+                            self.node.removal_warning.call_once(|| warn_caller(STALE_DATA));
+                            replica.ignore_removal();
+                        }
+                        // The replica may first have to fetch data from the other members.
+                        let is_readable = replica.check_readable().is_ok();
+                        is_readable
+                            .then(|| Source::Files(SavedStore::Crdt(Box::new(replica), keyspace)))
                     }
                 }
             }
@@ -119,6 +132,11 @@ impl ReplicatedStore {
                 (self.node.is_standalone() && !folders.are_locked()).then_some(Source::Empty)
             }
         })
+    }
+
+    fn reads_after_removal(&self) -> bool {
+        self.kind == Kind::Crdt { durable: true }
+            && self.node.reads_after_removal.load(Ordering::Relaxed)
     }
 
     async fn source(&self) -> Result<Source> {
@@ -138,8 +156,25 @@ impl ReplicatedStore {
         .await
     }
 
-    /// Executes a read, and repeats it if its node goes away. So a read keeps no node running.
+    /// Executes a read. For an export, the files stand in for a node that was removed.
     async fn reading<T, F>(&self, read: impl Fn(Source) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let removal = match self.reading_on_route(&read).await {
+            Err(error) if error.cause() == Some(Cause::Removed) && self.reads_after_removal() => {
+                error
+            }
+            result => return result,
+        };
+        match boxed(self.files()).await? {
+            Some(files) => read(files).await,
+            None => Err(removal),
+        }
+    }
+
+    /// Executes a read, and repeats it if its node goes away. So a read keeps no node running.
+    async fn reading_on_route<T, F>(&self, read: &impl Fn(Source) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {

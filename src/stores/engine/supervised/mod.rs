@@ -5,6 +5,7 @@
 
 mod task;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
@@ -48,6 +49,9 @@ pub(super) struct SupervisedNode {
     pub saved_replica: FolderCache<Option<Replica>>,
     /// The stores in the configuration of the nodes, as a client has last learned them.
     pub stores_of_cluster: watch::Sender<Vec<StoreRow>>,
+    /// True if reads may use the durable replica of a removed node, although it is stale.
+    pub reads_after_removal: AtomicBool,
+    pub removal_warning: Once,
     clock_warning: Once,
 }
 
@@ -97,6 +101,8 @@ impl NodeOwner {
             saved_machine: FolderCache::new(folders.raft_dir),
             saved_replica: FolderCache::new(folders.crdt_dir),
             stores_of_cluster: watch::Sender::default(),
+            reads_after_removal: AtomicBool::new(false),
+            removal_warning: Once::new(),
             clock_warning: Once::new(),
         };
         Some(Self { node: Arc::new(node), lent: Default::default() })

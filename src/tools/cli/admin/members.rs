@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::{TIMEOUT, client_of};
 use crate::core::raft::{Member, MemberChange, RaftId};
-use crate::core::types::error::{Error, Result};
+use crate::core::types::error::{Error, Outcome, Result};
 use crate::network::client::Client;
-use crate::network::protocol::{MemberStatus, Phase};
+use crate::network::protocol::{ClientRequest, ClientResponse, MemberStatus, Phase};
 use crate::tools::cli::Exit;
 use crate::tools::cli::args::{MemberArgs, MemberCommand};
 use crate::tools::cli::output::{say, table, warning};
@@ -14,14 +16,7 @@ use crate::tools::cli::output::{say, table, warning};
 /// Runs `plimsoll member`.
 pub async fn member(args: MemberArgs) -> Result<Exit> {
     let client = client_of(&args.cluster, args.cluster.addresses())?;
-    client.prefer_serving_node().await;
-    let status = client.status(TIMEOUT).await?;
-    let mut replicas = status.crdt.iter().flat_map(|crdt| crdt.spaces.values());
-    let has_crdt_data = replicas.any(|replica| replica.status.registers > 0);
-    let status = match status.phase {
-        Phase::Member(status) if !status.members.is_empty() => status,
-        _ => return Err(Error::unavailable("the node belongs to no cluster yet")),
-    };
+    let status = newest_status(&client).await?;
     if let Some(message) = no_change_message(&status, &args.command)? {
         say!("{message}");
         return Ok(Exit::Done);
@@ -38,7 +33,7 @@ pub async fn member(args: MemberArgs) -> Result<Exit> {
         }
         MemberCommand::Promote { member } => MemberChange::Promote(find(&member)?),
         MemberCommand::Demote { member } => MemberChange::Demote(find(&member)?),
-        MemberCommand::Remove { member } => MemberChange::Remove(find(&member)?),
+        MemberCommand::Remove { member } => return remove(&client, &status, find(&member)?).await,
         MemberCommand::TransferLeader { member } => {
             let to = find(&member)?;
             client.transfer(to, TIMEOUT).await?;
@@ -46,20 +41,103 @@ pub async fn member(args: MemberArgs) -> Result<Exit> {
         }
     };
     client.change(vec![change.clone()], TIMEOUT).await?;
-    let is_reachable = |id| status.standings.get(&id).is_some_and(|it| it.away_ms.is_none());
-    match change {
-        MemberChange::Remove(id) if has_crdt_data && is_reachable(id) => warning(
-            "the node was reachable a moment ago; unless you have stopped it first, the CRDT \
-             writes that it had not yet passed on are lost",
-        ),
-        MemberChange::Demote(_) => warning(
+    if let MemberChange::Demote(_) = change {
+        warning(
             "the leader promotes this member again whenever it needs a voter; to prevent that, \
              set raft.eligible to false on that node",
-        ),
-        _ => {}
+        );
     }
     say!("done");
     Ok(Exit::Done)
+}
+
+/// Returns the status of a node with a leader, or else of the node that knows the newest members.
+async fn newest_status(client: &Client) -> Result<Box<MemberStatus>> {
+    client.prefer_serving_node().await;
+    let mut statuses = Vec::new();
+    if let Phase::Member(status) = client.status(TIMEOUT).await?.phase {
+        if is_current(&status) {
+            return Ok(status);
+        }
+        statuses.push(status);
+    }
+
+    // Without a leader, the client may be connected to any node, even to one with an empty folder.
+    statuses.extend(status_of_each_node(client).await);
+    statuses.retain(|status| !status.members.is_empty());
+    let newest = statuses.into_iter().max_by_key(|status| {
+        (is_current(status), !status.refuses_calls(), !status.raft.is_removed, status.raft.applied)
+    });
+    newest.ok_or_else(|| Error::unavailable("the node belongs to no cluster yet"))
+}
+
+/// Returns true if a node follows a leader, and so hears of each change of the members.
+fn is_current(status: &MemberStatus) -> bool {
+    let has_members = !status.members.is_empty();
+    has_members
+        && status.raft.leader.is_some()
+        && !status.raft.is_removed
+        && !status.refuses_calls()
+}
+
+async fn status_of_each_node(client: &Client) -> Vec<Box<MemberStatus>> {
+    let mut statuses = Vec::new();
+    for response in client.ask_each_node(&ClientRequest::Status, TIMEOUT).await {
+        if let ClientResponse::Status(status) = response
+            && let Phase::Member(member) = status.phase
+        {
+            statuses.push(member);
+        }
+    }
+    statuses
+}
+
+/// Removes a member, and warns unless another node confirms that it has the member's CRDT writes.
+async fn remove(client: &Client, before: &MemberStatus, id: RaftId) -> Result<Exit> {
+    if let Err(error) = client.change(vec![MemberChange::Remove(id)], TIMEOUT).await {
+        // The response may be lost with the removed node. A second command would not find the
+        // member any more, so this one has to warn.
+        let shows_removal = |status: &MemberStatus| match status.raft.id == id {
+            true => status.raft.is_removed,
+            false => status.raft.applied > before.raft.applied && !status.members.contains_key(&id),
+        };
+        let is_removed = error.outcome() == Some(Outcome::Unknown)
+            && status_of_each_node(client).await.iter().any(|status| shows_removal(status));
+        if !is_removed {
+            return Err(error);
+        }
+    }
+
+    // A running node reports its last writes only when it has learned of its removal.
+    let may_run = before.standings.get(&id).is_some_and(|state| state.away_ms.is_none());
+    let deadline = Instant::now() + if may_run { TIMEOUT } else { Duration::ZERO };
+    while !are_writes_confirmed(client, id).await {
+        if Instant::now() >= deadline {
+            warning(&format!(
+                "nobody can confirm that the other members have all CRDT writes of {}. Stop that \
+                 node and keep its data folder: `plimsoll export --folder FOLDER \
+                 crdt-durable:NAMESPACE` reads a durable store from it. Compare that stale export \
+                 with the live store, and write only what is missing. Never import it whole, \
+                 because that would overwrite newer values and revive deleted keys",
+                before.members[&id].name
+            ));
+            break;
+        }
+        tokio::time::sleep(CONFIRMATION_PERIOD).await;
+    }
+    say!("done");
+    Ok(Exit::Done)
+}
+
+/// Returns true if a removed member accepts no more CRDT writes, and another node has all of them.
+async fn are_writes_confirmed(client: &Client, id: RaftId) -> bool {
+    let question = ClientRequest::HasWritesOf(id);
+    let (answers, statuses) =
+        tokio::join!(client.ask_each_node(&question, TIMEOUT), status_of_each_node(client));
+    // After a clean stop, the node may have started again where only its clients reach it.
+    let accepts_writes =
+        statuses.iter().any(|status| status.raft.id == id && !status.raft.is_removed);
+    answers.contains(&ClientResponse::Has(true)) && !accepts_writes
 }
 
 /// Returns a message such as "n1 is a voter already" if a command has nothing to change.
@@ -109,8 +187,8 @@ fn member_row(status: &MemberStatus, member: &Member) -> Vec<String> {
 
 /// Waits until a member is the leader.
 async fn wait_for_leader(client: &Client, member: RaftId) -> Result<Exit> {
-    let deadline = tokio::time::Instant::now() + TIMEOUT;
-    while tokio::time::Instant::now() < deadline {
+    let deadline = Instant::now() + TIMEOUT;
+    while Instant::now() < deadline {
         if let Phase::Member(status) = client.status(TIMEOUT).await?.phase
             && status.raft.leader == Some(member)
         {
@@ -148,3 +226,5 @@ fn parse_id(text: &str) -> Result<RaftId> {
 
 /// Time between two checks for the new leader.
 const CHECK_PERIOD: Duration = Duration::from_millis(50);
+/// Time between two requests to confirm the writes of a removed member.
+const CONFIRMATION_PERIOD: Duration = Duration::from_millis(200);

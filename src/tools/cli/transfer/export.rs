@@ -11,6 +11,7 @@ use crate::tools::cli::{Exit, output, stdout};
 /// Runs `plimsoll export`.
 pub async fn export(args: ExportArgs) -> Result<Exit> {
     let mut opened = Opened::new(&args.location, &[&args.store]).await?;
+    opened.engine.read_after_removal();
     let source = opened.open_endpoint(&args.store).await?;
     let result = print_entries(&source, args.prefix.as_encoded_bytes()).await;
     if result == Ok(0) {

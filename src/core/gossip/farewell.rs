@@ -1,0 +1,175 @@
+//! Confirms that no write is lost with a member that has stopped or was removed.
+//!
+//! 1. When a node accepts no more writes, it sends all members a *farewell* with the ids of all
+//!    writes that it has.
+//! 2. A node that has all of these writes can confirm that to `plimsoll member remove`.
+//! 3. A later start of the sender voids its farewell, because it accepts writes again.
+//!
+//! A node that crashes or is cut off delivers no farewell, so nobody confirms its writes. Its last
+//! report would prove nothing, because the node may have acknowledged writes afterwards.
+
+use std::collections::BTreeMap;
+
+use super::message::ReplicaKind;
+use crate::core::crdt::{MemberId, WriteIdSet};
+
+/// Last report of a node.
+#[derive(Debug)]
+pub(super) struct Farewell {
+    pub sender: MemberId,
+    /// [`Peer::start`](super::Peer::start) of the sender.
+    pub start: u64,
+    /// All writes of the sender's volatile replica.
+    pub volatile: WriteIdSet,
+    /// All writes of the sender's durable replica.
+    pub durable: WriteIdSet,
+}
+
+/// The newest farewell of each sender, since this node has started.
+#[derive(Debug, Default)]
+pub(super) struct Farewells(BTreeMap<MemberId, Farewell>);
+
+impl Farewells {
+    pub fn record(&mut self, farewell: Farewell) {
+        // Messages may arrive late and out of order.
+        if self.0.get(&farewell.sender).is_none_or(|known| known.start <= farewell.start) {
+            self.0.insert(farewell.sender, farewell);
+        }
+    }
+
+    pub fn retain(&mut self, keeps: impl Fn(&Farewell) -> bool) {
+        self.0.retain(|_, farewell| keeps(farewell));
+    }
+
+    /// Returns the writes of one replica of a member, or None without a valid farewell.
+    pub fn writes_of(&self, member: MemberId, kind: ReplicaKind) -> Option<&WriteIdSet> {
+        let farewell = self.0.get(&member)?;
+        Some(match kind {
+            ReplicaKind::Volatile => &farewell.volatile,
+            ReplicaKind::Durable => &farewell.durable,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::core::crdt::{Incarnation, MemberList, Options, Replica, StartOptions};
+    use crate::core::gossip::{Node, Peer};
+    use crate::core::kv::QualifiedKey;
+    use crate::core::types::clock::{Now, UnixMillis};
+    use crate::core::types::value::Encoded;
+
+    const KINDS: [ReplicaKind; 2] = [ReplicaKind::Volatile, ReplicaKind::Durable];
+    const LEAVER: MemberId = MemberId(1);
+    const KEEPER: MemberId = MemberId(2);
+
+    /// Two members whose messages arrive at once.
+    struct Pair {
+        leaver: Node,
+        keeper: Node,
+        now: Now,
+    }
+
+    impl Pair {
+        fn new() -> Self {
+            let now = Now { monotonic_ms: 1, wall: UnixMillis(1) };
+            let mut pair =
+                Self { leaver: start(LEAVER, 1, now), keeper: start(KEEPER, 1, now), now };
+            pair.gossip();
+            pair
+        }
+
+        fn deliver(&mut self) {
+            while let Some(message) = self.leaver.poll_transmit() {
+                self.keeper.handle(message.bytes, self.now).unwrap();
+            }
+            while let Some(message) = self.keeper.poll_transmit() {
+                self.leaver.handle(message.bytes, self.now).unwrap();
+            }
+        }
+
+        /// Runs both nodes for five seconds.
+        fn gossip(&mut self) {
+            for _ in 0..500 {
+                self.now.monotonic_ms += 10;
+                self.now.wall.0 += 10;
+                self.leaver.tick(self.now);
+                self.keeper.tick(self.now);
+                self.deliver();
+            }
+        }
+    }
+
+    fn start(member: MemberId, number: u64, now: Now) -> Node {
+        let members = MemberList { epoch: 1, members: [LEAVER, KEEPER].into() };
+        let address = member.0.to_string();
+        let mut node = Node::new(Peer::new(member, number, &address, Bytes::new()), member.0);
+        let other = if member == LEAVER { KEEPER } else { LEAVER };
+        node.set_seeds([other.0.to_string().into()]);
+        for kind in KINDS {
+            let options = StartOptions {
+                member,
+                number,
+                members: members.clone(),
+                reserved: UnixMillis(0),
+                is_durable: false,
+                options: Options::default(),
+            };
+            node.start(kind, Replica::begin(options, None, Incarnation(0)), now);
+        }
+        node.set_list(&members, now);
+        node.reserve(UnixMillis(60_000));
+        node
+    }
+
+    #[test]
+    fn farewell_counts_only_when_its_writes_have_arrived() {
+        for kind in KINDS {
+            let mut pair = Pair::new();
+            assert!(!pair.keeper.has_all_writes_of(LEAVER), "a member in sync can still write");
+
+            // The push of the write is lost, but the farewell arrives.
+            let value = Encoded::new(&true.into()).unwrap();
+            let key = QualifiedKey::from_checked("s\0k");
+            pair.leaver.put(kind, &key, value, None, pair.now).unwrap();
+            while pair.leaver.poll_transmit().is_some() {}
+            pair.leaver.say_farewell();
+            pair.deliver();
+            assert!(!pair.keeper.has_all_writes_of(LEAVER));
+
+            pair.gossip();
+            assert!(pair.keeper.has_all_writes_of(LEAVER));
+        }
+    }
+
+    #[test]
+    fn new_start_voids_the_farewell() {
+        let mut pair = Pair::new();
+        pair.leaver.say_farewell();
+        pair.deliver();
+        assert!(pair.keeper.has_all_writes_of(LEAVER));
+
+        pair.leaver = start(LEAVER, 2, pair.now);
+        pair.gossip();
+        assert!(!pair.keeper.has_all_writes_of(LEAVER));
+    }
+
+    #[test]
+    fn farewell_outlasts_the_removal_until_the_next_change() {
+        let mut pair = Pair::new();
+        pair.leaver.say_farewell();
+        pair.deliver();
+
+        let alone = MemberList { epoch: 2, members: [KEEPER].into() };
+        pair.keeper.set_list(&alone, pair.now);
+        pair.keeper.set_list(&alone, pair.now);
+        assert!(pair.keeper.has_all_writes_of(LEAVER));
+
+        let grown = MemberList { epoch: 3, members: [KEEPER, MemberId(3)].into() };
+        pair.keeper.set_list(&grown, pair.now);
+        assert!(!pair.keeper.has_all_writes_of(LEAVER));
+    }
+}
