@@ -27,6 +27,7 @@ mod everyday;
 #[cfg(target_os = "linux")]
 mod forks;
 mod http;
+mod hung_disks;
 mod lifecycle;
 mod logs;
 mod membership;

@@ -505,7 +505,9 @@ fn is_client_timeout(error: &Error) -> bool {
         ErrorKind::Timeout => true,
         // These errors come from a node, so the client has not given up.
         ErrorKind::Unavailable => {
-            error.detail("reason").is_none() && !error.message().contains("too busy")
+            let refusals = ["too busy", "the disk of the node does not respond"];
+            let is_refused = refusals.iter().any(|refusal| error.message().contains(refusal));
+            error.detail("reason").is_none() && !is_refused
         }
         _ => false,
     }

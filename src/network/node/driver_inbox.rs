@@ -44,8 +44,6 @@ pub(super) enum Input {
     Unreachable(RaftId),
     /// Request of a client, or of the program that runs the node.
     Request(PendingRequest),
-    /// Request for the status and the metrics of the node.
-    Status(oneshot::Sender<DetailedStatus>),
     /// Request for the range of ids in which requests still lack their result. None if the node has peers.
     OpenRequests(oneshot::Sender<Option<std::ops::Range<RequestId>>>),
     /// The background task that runs the CRDT replicas has failed. Contains the error message.
@@ -53,6 +51,51 @@ pub(super) enum Input {
     /// The node is about to stop. The driver drops the sender once the cluster no longer needs it as leader.
     HandOver(oneshot::Sender<()>),
     Stop,
+}
+
+/// Number of requests in a [`StatusQueue`]. Further callers wait for room.
+const STATUS_REQUESTS_MAX: usize = 64;
+
+/// Callers that wait for the status of a task.
+///
+/// They have a queue of their own, because the other inputs of a task can wait for a disk.
+pub(super) struct StatusQueue<T>(mpsc::Receiver<oneshot::Sender<T>>);
+
+/// Sending end of a [`StatusQueue`].
+#[derive(Clone)]
+pub(super) struct StatusAsker<T>(mpsc::Sender<oneshot::Sender<T>>);
+
+pub(super) fn status_channel<T>() -> (StatusAsker<T>, StatusQueue<T>) {
+    let (sender, receiver) = mpsc::channel(STATUS_REQUESTS_MAX);
+    (StatusAsker(sender), StatusQueue(receiver))
+}
+
+impl<T> StatusAsker<T> {
+    /// Returns the status of the task, or None if the task has stopped.
+    pub async fn ask(&self) -> Option<T> {
+        let (sender, response) = oneshot::channel();
+        self.0.send(sender).await.ok()?;
+        response.await.ok()
+    }
+}
+
+impl<T> StatusQueue<T> {
+    /// Waits for the next caller. Returns None if no caller can come any more.
+    pub async fn next(&mut self) -> Option<oneshot::Sender<T>> {
+        self.0.recv().await
+    }
+
+    /// Takes the callers that wait now.
+    pub fn take_waiting(&mut self) -> Vec<oneshot::Sender<T>> {
+        // Callers that keep coming must not keep the task from its work.
+        std::iter::from_fn(|| self.0.try_recv().ok()).take(STATUS_REQUESTS_MAX).collect()
+    }
+
+    /// Tells all present and future callers that the task has stopped.
+    pub fn close(&mut self) {
+        self.0.close();
+        drop(self.take_waiting());
+    }
 }
 
 /// Request that waits for the Raft node to execute it.

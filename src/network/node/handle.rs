@@ -15,7 +15,7 @@ use crate::core::raft::{Failure, FailureReason, Request, RequestId, Success};
 use crate::core::types::clock::Clock;
 use crate::network::protocol::{AppliedWrite, MemberStatus, NodeStatus, Phase, StoreRow};
 
-use super::driver_inbox::{DetailedStatus, Input, PendingRequest, ResponseSender};
+use super::driver_inbox::{DetailedStatus, Input, PendingRequest, ResponseSender, StatusAsker};
 use super::format::FormatPhase;
 use super::health::Health;
 use super::metrics::Metrics;
@@ -31,6 +31,7 @@ const PANICKED: &str = "it has panicked";
 #[derive(Clone)]
 pub struct NodeHandle {
     pub(super) inbox: mpsc::Sender<Input>,
+    status: StatusAsker<DetailedStatus>,
     pub(super) crdt: CrdtHandle,
     pub(super) published: watch::Receiver<PublishedState>,
     pub(crate) watches: WatchIndex,
@@ -110,6 +111,7 @@ impl NodeHandle {
     pub(super) fn new(
         options: &NodeOptions,
         inbox: mpsc::Sender<Input>,
+        status: StatusAsker<DetailedStatus>,
         crdt: CrdtHandle,
         (published, format_phase, health): (
             watch::Receiver<PublishedState>,
@@ -120,6 +122,7 @@ impl NodeHandle {
     ) -> Self {
         Self {
             inbox,
+            status,
             crdt,
             published,
             watches: WatchIndex::default(),
@@ -308,17 +311,20 @@ impl NodeHandle {
     }
 
     /// Returns the status with details for the exported metrics, or None if the node has stopped.
+    ///
+    /// The answer waits neither for a disk nor for writes.
     pub async fn detailed_status(&self) -> Option<DetailedStatus> {
-        let (response_sender, response) = oneshot::channel();
-        self.inbox.send(Input::Status(response_sender)).await.ok()?;
-        let mut details = response.await.ok()?;
+        let mut details = self.status.ask().await?;
         details.status.crdt = self.crdt.status().await.map(Box::new);
         if let Phase::Member(member) = &mut details.status.phase {
             let has_leader = member.raft.leader.is_some();
             let vote = (has_leader && self.health.borrow().awaits_vote)
                 .then(|| MemberStatus::AWAITS_VOTE.into());
-            let reasons =
-                member.waits_for.take().into_iter().chain(vote).chain(self.crdt.waits_for());
+            let disk =
+                self.health.borrow().is_disk_stalled.then(|| MemberStatus::DISK_HANGS.into());
+            // Clients recognize the first and the last reason by their places.
+            let first = member.waits_for.take();
+            let reasons = [first, disk, vote].into_iter().flatten().chain(self.crdt.waits_for());
             member.waits_for = reasons.reduce(|first, second| format!("{first}; {second}"));
         }
         Some(details)

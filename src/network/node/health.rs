@@ -20,7 +20,7 @@ use crate::core::raft::sole_member::Service;
 use crate::core::raft::{Failure, FailureReason, LOSES_LONG_MESSAGES, REMOVED};
 use crate::core::storage::Disk;
 use crate::core::types::limits::{NODE_STALL_MS_MAX, exceeds, reaches};
-use crate::network::protocol::MET_ANOTHER_CLUSTER;
+use crate::network::protocol::{MET_ANOTHER_CLUSTER, MemberStatus};
 
 /// Time without progress after which a member starts a probe.
 const PROBE_AFTER_MS: u64 = 1_000;
@@ -49,12 +49,22 @@ impl Health {
         Err(Failure::without_effect(FailureReason::NoNode(MET_ANOTHER_CLUSTER.to_owned())))
     }
 
+    /// Fails if the node refuses new writes because a disk hangs.
+    pub fn check_disks(self) -> Result<(), Failure> {
+        if !self.is_disk_stalled {
+            return Ok(());
+        }
+        // Clients of every release repeat a call on their next node after this kind of failure.
+        let why = format!("{}; write to another node", MemberStatus::DISK_HANGS);
+        Err(Failure::without_effect(FailureReason::NoNode(why)))
+    }
+
     /// Describes what is wrong, if anything.
     #[cfg(any(feature = "http", feature = "store"))]
     pub const fn problem(self) -> Option<&'static str> {
         match self {
             Self { is_removed: true, .. } => Some(REMOVED),
-            Self { is_disk_stalled: true, .. } => Some("the disk of the node does not respond"),
+            Self { is_disk_stalled: true, .. } => Some(MemberStatus::DISK_HANGS),
             Self { is_behind: true, .. } => Some("the node gets no answers from a leader"),
             Self { loses_long_messages: true, .. } => Some(LOSES_LONG_MESSAGES),
             Self { service: Service::Refuses, .. } => Some(MET_ANOTHER_CLUSTER),
@@ -111,6 +121,15 @@ impl HealthMonitor {
         let timer = DiskTimer::default();
         self.disks.push(WatchedDisk { location, timer: timer.clone(), is_stalled: false });
         timer
+    }
+
+    /// Fails if the node refuses new writes because the disk with this timer hangs.
+    pub fn check_disk(&self, timer: &DiskTimer) -> Result<(), Failure> {
+        let disk = self.disks.iter().find(|disk| Arc::ptr_eq(&disk.timer.0, &timer.0));
+        if disk.is_some_and(|disk| disk.is_stalled) {
+            return self.health.borrow().check_disks();
+        }
+        Ok(())
     }
 
     pub fn set_service(&self, service: Service) {

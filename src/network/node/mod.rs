@@ -96,7 +96,7 @@ pub(crate) use backup::{BACKUP_HEAD_WITH_REPLICA, replica_parts};
 #[cfg(feature = "cli")]
 pub(crate) use backup::{ReplicaEntry, read_whole_backup};
 pub use driver_inbox::DetailedStatus;
-use driver_inbox::Input;
+use driver_inbox::{Input, status_channel};
 use events::NODE;
 use format::FormatPhase;
 #[doc(hidden)]
@@ -246,13 +246,14 @@ impl ClusterNode {
 
         // Requests wait in these channels until the tasks of the node run.
         let (inbox, inputs) = mpsc::channel(limit!(NODE_INBOX_MAX));
+        let (status, status_queue) = status_channel();
         let published = watch::Sender::new(PublishedState::empty());
         let format_phase = watch::Sender::new(FormatPhase::at_start(recovered.identity.as_deref()));
         let (phase, health) = (format_phase.subscribe(), monitor.health.subscribe());
         let (crdt, channels) =
             replica_driver::channels(&options, disk.is_some(), phase, health, members.subscribe());
         let states = (published.subscribe(), format_phase.subscribe(), monitor.health.subscribe());
-        let handle = NodeHandle::new(&options, inbox, crdt, states, configured_stores);
+        let handle = NodeHandle::new(&options, inbox, status, crdt, states, configured_stores);
 
         let listeners = start_listeners(&options, &identity, &handle, &members_receiver).await?;
         let links = new_links(&options, &identity, &handle);
@@ -274,6 +275,7 @@ impl ClusterNode {
             identity,
             metrics: Arc::clone(&handle.metrics),
             inbox: inputs,
+            status_queue,
             state_sender: published,
             watches: WatchScanner(handle.watches.clone()),
             history_moves: handle.history_moves.clone(),

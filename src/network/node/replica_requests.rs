@@ -40,6 +40,12 @@ pub(super) async fn respond(
         Err(error) if error.kind() == ErrorKind::Unavailable && replicas.is_closed() => {
             error_response(error.with_cause(Cause::Stopping))
         }
+        // An `Error` would keep released clients on this node, unless it had a reason that is untrue.
+        Err(error)
+            if error.kind() == ErrorKind::Unavailable && error.outcome() == Some(Outcome::None) =>
+        {
+            replicas.check_disks().map_or_else(ClientResponse::Failed, |()| error_response(error))
+        }
         Err(error) => error_response(error),
     }
 }

@@ -119,6 +119,7 @@ impl MemberStatus {
     pub(crate) const PASSES_WRITES_ON: &str = "the node passes its CRDT writes on, and then stops";
 
     pub(crate) const AWAITS_VOTE: &str = "the node has yet to get its vote";
+    pub(crate) const DISK_HANGS: &str = "the disk of the node does not respond";
 
     /// Returns the state of the CRDT replicas in one word, if they keep the node from being ready.
     #[cfg(feature = "grpc")]

@@ -7,6 +7,7 @@
 //! its address and its cluster.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval};
@@ -74,6 +75,9 @@ impl Driver {
                     self.fail_expired_requests(&mut pending_requests);
                     self.send_hellos(&mut bootstrap);
                 }
+                Some(caller) = self.status_queue.next() => {
+                    _ = caller.send(self.status_of(&bootstrap));
+                }
                 input = self.inbox.recv() => match input {
                     None | Some(Input::Stop) => {
                         fail_requests(pending_requests, &FailureReason::Stopped);
@@ -97,10 +101,10 @@ impl Driver {
                 }
 
                 let Some(write) = write else { continue 'inputs };
+                let save =
+                    run_blocking(move || write.save(&mut storage).map(|()| (storage, write)));
                 let saved;
-                (storage, saved) =
-                    run_blocking(move || write.save(&mut storage).map(|()| (storage, write)))
-                        .await?;
+                (storage, saved) = self.answer_status_during(save, &bootstrap).await?;
                 match saved {
                     BootstrapWrite::Agreement(_) => bootstrap.handle_saved(self.now()),
                     BootstrapWrite::NewCluster(identity, ..) => {
@@ -115,10 +119,32 @@ impl Driver {
             // Once there is a cluster, the node starts from its storage, as after a restart.
             self.identity = identity;
             let options = self.options.storage;
-            let (storage, recovered) =
-                run_blocking(move || Storage::open(storage.into_disk(), options)).await?;
+            let open = run_blocking(move || Storage::open(storage.into_disk(), options));
+            let (storage, recovered) = self.answer_status_during(open, &bootstrap).await?;
             return Ok(Some(MemberStart { storage, recovered, join_address, pending_requests }));
         }
+    }
+
+    /// Waits for an operation of the disk. All inputs wait too, except requests for the status.
+    async fn answer_status_during<T>(
+        &mut self,
+        operation: impl Future<Output = T>,
+        bootstrap: &Bootstrap,
+    ) -> T {
+        let mut operation = pin!(operation);
+        loop {
+            tokio::select! {
+                biased;
+                result = &mut operation => return result,
+                Some(caller) = self.status_queue.next() => {
+                    _ = caller.send(self.status_of(bootstrap));
+                }
+            }
+        }
+    }
+
+    fn status_of(&self, bootstrap: &Bootstrap) -> DetailedStatus {
+        DetailedStatus::during_bootstrap(self.options.name.clone(), bootstrap.status(self.now()))
     }
 
     fn new_bootstrap(&self) -> Bootstrap {
@@ -151,11 +177,6 @@ impl Driver {
                     connection,
                     &[].into(),
                 );
-            }
-            Input::Status(response_sender) => {
-                let progress = bootstrap.status(self.now());
-                let status = DetailedStatus::during_bootstrap(self.options.name.clone(), progress);
-                let _ = response_sender.send(status);
             }
             // Only a member can handle the other inputs, such as Raft messages.
             _ => {}

@@ -160,7 +160,11 @@ impl<D: SharedDisk + Send + 'static> Worker<D> {
                 biased;
                 Some(result) = self.background.results.recv() => self.handle_job_result(result)?,
                 work = channel.recv() => return Ok(work),
-                Some(()) = async { self.next_measurement.as_mut()?.await; Some(()) } => self.measure_room().await?,
+                Some(()) = async { self.next_measurement.as_mut()?.await; Some(()) } => {
+                    // A disk can hang in this call too, and all writes then wait behind it.
+                    let _operation = self.timer.start();
+                    self.measure_room().await?;
+                }
             }
         }
     }

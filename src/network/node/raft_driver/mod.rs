@@ -33,7 +33,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::{debug, error, info};
 
 use super::RandomNumbers;
-use super::driver_inbox::{Input, PendingRequest, ResponseSender};
+use super::driver_inbox::{DetailedStatus, Input, PendingRequest, ResponseSender, StatusQueue};
 use super::events::{DISK, NODE, RaftEvents, SNAPSHOT};
 use super::format::{FormatPhase, OlderProcesses};
 use super::frames::Frame;
@@ -77,6 +77,7 @@ pub(super) struct Driver {
     pub links: Links,
     pub metrics: Arc<Metrics>,
     pub inbox: mpsc::Receiver<Input>,
+    pub status_queue: StatusQueue<DetailedStatus>,
     pub state_sender: watch::Sender<PublishedState>,
     pub watches: WatchScanner,
     pub history_moves: watch::Sender<()>,
@@ -306,9 +307,16 @@ impl RunningMember {
                         break Ok(());
                     }
                 }
+                Some(caller) = self.driver.status_queue.next() => {
+                    _ = caller.send(self.detailed_status(self.driver.now()));
+                }
             }
             if let Some(why) = self.node.stopped() {
                 break Err(why.to_owned());
+            }
+            // Under load, the last branch above never gets its turn.
+            for caller in self.driver.status_queue.take_waiting() {
+                _ = caller.send(self.detailed_status(self.driver.now()));
             }
         };
         self.shut_down().await;
@@ -478,13 +486,14 @@ impl RunningMember {
                         Err(refusal) => request.response_sender.send(Err(refusal)),
                     }
                 }
-                Input::Request(PendingRequest { request, deadline_ms, response_sender }) => {
+                Input::Request(PendingRequest { request, deadline_ms, mut response_sender }) => {
+                    if let Err(refusal) = self.admit(&request) {
+                        response_sender.send(Err(refusal));
+                        continue;
+                    }
                     let id = self.next_request_id();
                     self.response_senders.insert(id, response_sender);
                     requests.push((id, request, deadline_ms));
-                }
-                Input::Status(response_sender) => {
-                    let _ = response_sender.send(self.detailed_status(now));
                 }
                 Input::OpenRequests(sender) => {
                     let end = self.next_request_id();
@@ -501,6 +510,16 @@ impl RunningMember {
             }
         }
         self.node.handle_requests(requests, now);
+    }
+
+    /// Refuses a new write while the disk of the log hangs.
+    fn admit(&self, request: &raft::Request) -> Result<(), raft::Failure> {
+        // The leader could still execute the write, but this node could not apply it. So the caller
+        // would wait until its deadline, and then not know the outcome.
+        match request {
+            raft::Request::Write(_) => self.driver.monitor.check_disk(&self.driver.disk_timer),
+            _ => Ok(()),
+        }
     }
 
     fn handle_message(&mut self, envelope: Envelope, now: Now) {
@@ -525,6 +544,7 @@ impl RunningMember {
     async fn shut_down(mut self) {
         // Drop the queued inputs. Their callers see a closed response channel.
         self.driver.inbox.close();
+        self.driver.status_queue.close();
         while let Ok(input) = self.driver.inbox.try_recv() {
             drop(input);
         }

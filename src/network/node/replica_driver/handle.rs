@@ -23,6 +23,7 @@ use crate::core::types::error::{Cause, Error, Outcome, Result};
 use crate::core::types::hlc::ClockRejection;
 use crate::core::types::limits::CRDT_CLOCK_BOUND_MS_DEFAULT;
 use crate::core::types::value::Encoded;
+use crate::network::node::driver_inbox::StatusAsker;
 use crate::network::node::format::FormatPhase;
 use crate::network::node::health::Health;
 use crate::network::protocol::{CrdtStatus, MemberStatus, time_left};
@@ -32,6 +33,7 @@ use crate::network::protocol::{CrdtStatus, MemberStatus, time_left};
 #[derive(Clone)]
 pub struct CrdtHandle {
     pub(super) requests: mpsc::Sender<Request>,
+    pub(super) status: StatusAsker<CrdtStatus>,
     /// Signal that shuts down the background task of the CRDT replicas.
     ///
     /// It is separate from the `requests` channel, so that it works even if that channel is full.
@@ -54,7 +56,6 @@ pub(super) enum Request {
     #[cfg_attr(not(feature = "store"), allow(dead_code, reason = "only an engine sends it"))]
     Leave(oneshot::Sender<()>),
     HasWritesOf(MemberId, oneshot::Sender<bool>),
-    Status(oneshot::Sender<Box<CrdtStatus>>),
 }
 
 /// Read-only copies of the CRDT replicas, from which client reads are served.
@@ -90,6 +91,7 @@ impl CrdtHandle {
     /// # Errors
     /// - `UNAVAILABLE` if the replica rejects the write, which then has no effect. `details.reason`
     ///   gives the cause.
+    /// - `UNAVAILABLE` without effect if the node knows that one of its disks hangs.
     /// - `UNAVAILABLE` with outcome `unknown` if the node stops in the meantime.
     /// - `TIMEOUT` if the timeout has passed.
     pub async fn put(
@@ -146,6 +148,7 @@ impl CrdtHandle {
         self.check_node_has_replicas().map_err(not_executed)?;
         let deadline = Instant::now() + time_limit;
         self.until_served(time_limit).await.map_err(|failure| failure.to_error())?;
+        self.check_disks().map_err(|failure| failure.to_error())?;
 
         // Queue the write for the background task that owns the replicas. The queue closes when the
         // node stops.
@@ -178,6 +181,14 @@ impl CrdtHandle {
             }
             Err(_task_stopped) => Err(maybe_executed(stopped_error(&self.published.borrow()))),
         }
+    }
+
+    /// Fails if the node refuses new writes because a disk hangs.
+    ///
+    /// Volatile writes need the disk too, to reserve their timestamps. If the disk of the Raft log
+    /// hangs, the next write is likely to hang as well, because both are usually the same.
+    pub(in crate::network::node) fn check_disks(&self) -> Result<(), Failure> {
+        self.health.borrow().check_disks()
     }
 
     /// Returns true if the replicas take no more calls, because the node stops or has stopped.
@@ -364,9 +375,7 @@ impl CrdtHandle {
 
     /// Returns the status of the replicas and of gossip, or None if the node has stopped.
     pub async fn status(&self) -> Option<CrdtStatus> {
-        let (status_sender, status_receiver) = oneshot::channel();
-        self.requests.send(Request::Status(status_sender)).await.ok()?;
-        status_receiver.await.ok().map(|status| *status)
+        self.status.ask().await
     }
 
     /// Returns true if a member accepts no more writes, and this node has all that it had.

@@ -59,7 +59,7 @@ use handle::{PublishedReplicas, Request};
 pub(crate) use rebuild::rebuild_replica;
 use task::ReplicaDriver;
 
-use super::driver_inbox;
+use super::driver_inbox::{self, StatusQueue, status_channel};
 use super::format::FormatPhase;
 use super::health::{Health, HealthMonitor};
 use super::links::Links;
@@ -73,6 +73,7 @@ use crate::core::raft::sole_member::Service;
 use crate::core::raft::{ClusterId, FIRST_INDEX, Identity};
 use crate::core::storage::{Disk, SharedDisk, Storage, StorageOptions};
 use crate::core::types::error::{Error, Result};
+use crate::network::protocol::CrdtStatus;
 
 // The epoch of a member list is the index of its Raft log entry.
 const _: () = assert!(FIRST_LIST_EPOCH == FIRST_INDEX);
@@ -120,6 +121,7 @@ impl Context {
 /// Receiving ends of the channels through which a [`CrdtHandle`] calls the CRDT replicas.
 pub(super) struct TaskChannels {
     requests: mpsc::Receiver<Request>,
+    status_queue: StatusQueue<CrdtStatus>,
     gossip_messages: GossipReceiver,
     close_signal: Arc<Notify>,
     /// Channel that publishes read-only copies of the CRDT replicas, to serve client reads.
@@ -135,6 +137,7 @@ pub(super) fn channels(
     members: watch::Receiver<ClusterMembers>,
 ) -> (CrdtHandle, TaskChannels) {
     let (request_sender, request_receiver) = mpsc::channel(limit!(CRDT_INBOX_MAX));
+    let (status, status_queue) = status_channel();
     let (gossip_sender, gossip_receiver) = gossip_queue::channel();
     let close_signal = Arc::new(Notify::new());
     // The task publishes copies of its replicas, and the handle reads them.
@@ -142,6 +145,7 @@ pub(super) fn channels(
 
     let handle = CrdtHandle {
         requests: request_sender,
+        status,
         close_signal: Arc::clone(&close_signal),
         gossip: gossip_sender,
         published: replica_copies.subscribe(),
@@ -153,6 +157,7 @@ pub(super) fn channels(
     };
     let task_channels = TaskChannels {
         requests: request_receiver,
+        status_queue,
         gossip_messages: gossip_receiver,
         close_signal,
         replica_copies,

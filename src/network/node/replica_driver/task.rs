@@ -9,6 +9,7 @@
 //!    own write.
 //! 2. Member lists and timestamp limits are durable before the replicas use them.
 //! 3. The task waits for other nodes and for the disk only when it ends.
+//! 4. A request for the status never waits behind a write.
 
 mod members;
 mod output;
@@ -107,7 +108,12 @@ impl ReplicaDriver {
         // If this task fails, the Raft task must stop the whole node. The guard reports a panic.
         let raft_task_inbox = self.context.driver.clone();
         let _panic_guard = PanicGuard(raft_task_inbox.clone());
-        let result = self.run_event_loop().await;
+        let mut result = self.run_event_loop().await;
+        // From here on we wait for the disk, which a request for the status must not.
+        self.channels.status_queue.close();
+        if result.is_ok() {
+            result = self.finish_writes().await;
+        }
         self.report_unconfirmed_writes();
 
         // Report an error too, unless the Raft task has already stopped.
@@ -155,7 +161,7 @@ impl ReplicaDriver {
                 return Err(crate::core::storage::ROLLED_BACK.to_owned());
             }
             if self.continue_shutdown(self.now()) {
-                return self.finish_writes().await;
+                return Ok(());
             }
 
             // Wait for the next event, at most until the next timer is due.
@@ -172,7 +178,7 @@ impl ReplicaDriver {
                 changed = self.context.members.changed() => match changed {
                     Ok(()) => self.update_members(),
                     // The Raft driver has stopped.
-                    Err(_) => return self.finish_writes().await,
+                    Err(_) => return Ok(()),
                 },
                 message = self.channels.gossip_messages.receive() => {
                     // Gossip counts and ignores invalid messages.
@@ -184,6 +190,9 @@ impl ReplicaDriver {
                     None => must_shut_down = true,
                 },
                 () = self.channels.close_signal.notified(), if !is_shutting_down => must_shut_down = true,
+                Some(caller) = self.channels.status_queue.next() => {
+                    _ = caller.send(self.status(self.now()));
+                }
                 () = sleep(pause) => {}
             }
 
@@ -196,6 +205,9 @@ impl ReplicaDriver {
             }
             self.handle_queued_messages(now);
             self.tick_if_due(now);
+            for caller in self.channels.status_queue.take_waiting() {
+                _ = caller.send(self.status(now));
+            }
         }
     }
 
@@ -233,10 +245,6 @@ impl ReplicaDriver {
             }
             Request::HasWritesOf(member, sender) => {
                 _ = sender.send(self.gossip_node.has_all_writes_of(member));
-            }
-            Request::Status(status_sender) => {
-                // The caller may have gone away.
-                _ = status_sender.send(Box::new(self.status(now)));
             }
         }
     }
