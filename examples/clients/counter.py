@@ -3,12 +3,15 @@ import grpc, itertools, multiprocessing, time
 
 pb, rpc = grpc.protos_and_services("store.proto")
 NODES = "ipv4:127.0.0.1:7949,127.0.0.1:7959,127.0.0.1:7969"
+# With this configuration, the client calls only the nodes that are ready.
+SERVICE_CONFIG = '{"loadBalancingConfig": [{"round_robin": {}}], "healthCheckConfig": {"serviceName": ""}}'
 COUNTER = dict(store="app:deployments", key="counter")
 
 
 def connect():
-    # Without this option, grpcio sends the whole list as the host name, which the node rejects.
-    return rpc.StoreStub(grpc.insecure_channel(NODES, [("grpc.default_authority", "localhost")]))
+    # Without an authority, grpcio sends the whole list as the host name, which the node rejects.
+    options = [("grpc.default_authority", "localhost"), ("grpc.service_config", SERVICE_CONFIG)]
+    return rpc.StoreStub(grpc.insecure_channel(NODES, options))
 
 
 def call(method, request):

@@ -1,7 +1,7 @@
 import grpc, time
 pb, rpc = grpc.protos_and_services("store.proto")
-nodes = "ipv4:127.0.0.1:7949,127.0.0.1:7959,127.0.0.1:7969"
-store = rpc.StoreStub(grpc.insecure_channel(nodes, [("grpc.default_authority", "localhost")]))
+options = [("grpc.default_authority", "localhost"), ("grpc.service_config", '{"loadBalancingConfig": [{"round_robin": {}}], "healthCheckConfig": {"serviceName": ""}}')]
+store = rpc.StoreStub(grpc.insecure_channel("ipv4:127.0.0.1:7949,127.0.0.1:7959,127.0.0.1:7969", options))
 def call(method, request):  # Repeats a call until a node answers. The request id makes that safe.
     while True:
         try: return method(request, timeout=10)

@@ -4,15 +4,22 @@ const { promisify } = require("node:util");
 const grpc = require("@grpc/grpc-js");
 const loader = require("@grpc/proto-loader");
 
-const NODES = "ipv4:127.0.0.1:7949,127.0.0.1:7959,127.0.0.1:7969";
+const NODES = ["127.0.0.1:7949", "127.0.0.1:7959", "127.0.0.1:7969"];
 
 const definition = loader.loadSync("store.proto", { enums: String, longs: Number, arrays: true });
 const { Store } = grpc.loadPackageDefinition(definition).plimsoll.v1;
-const client = new Store(NODES, grpc.credentials.createInsecure());
 
-/** Waits before a retry. Throws the error if a retry cannot help. */
+// One client with all addresses would keep calling a node that is cut off, even with `round_robin`,
+// because grpc-js ignores `healthCheckConfig`. So each node gets its own client.
+const clients = NODES.map((address) => new Store(address, grpc.credentials.createInsecure()));
+
+/** Returns the client of the node in use. */
+const client = () => clients[0];
+
+/** Moves on to the next node, and waits before a retry. Throws the error if a retry cannot help. */
 async function pauseOrThrow(error) {
   if (![grpc.status.UNAVAILABLE, grpc.status.DEADLINE_EXCEEDED].includes(error.code)) throw error;
+  clients.push(clients.shift());
   await sleep(100);
 }
 
@@ -20,7 +27,7 @@ async function pauseOrThrow(error) {
 async function call(method, request) {
   for (;;) {
     try {
-      return await promisify(client[method]).call(client, request, { deadline: Date.now() + 10_000 });
+      return await promisify(client()[method]).call(client(), request, { deadline: Date.now() + 10_000 });
     } catch (error) {
       await pauseOrThrow(error);
     }

@@ -5,7 +5,7 @@ async function main() {
   let version = "";
   for (;;) {
     try {
-      for await (const change of client.Watch({ store: "app:deployments", prefix: "jobs/", after: version })) {
+      for await (const change of client().Watch({ store: "app:deployments", prefix: "jobs/", after: version })) {
         if (!version) console.log("watching");
         for (const event of change.events) console.log(event.kind, event.key);
         version = change.version;

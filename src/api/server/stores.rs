@@ -7,6 +7,7 @@ use crate::adapters::transport::Secret;
 use crate::core::policy::Actor;
 use crate::core::types::error::{Error, Result};
 use crate::network::cluster::ClusterAccess;
+use crate::network::node::NodeHandle;
 use crate::network::protocol::{MemberStatus, NodeStatus, Phase};
 use crate::stores::engine::Plimsoll;
 use crate::stores::store::StoreHandle;
@@ -60,13 +61,14 @@ impl Stores {
         if let Phase::Member(member) = node.phase {
             let leader = member.raft.leader.and_then(|id| member.members.get(&id));
             status.ready = leader.is_some()
+                && !member.raft.is_removed
                 && !member.refuses_calls()
                 && !member
                     .waits_for
                     .as_ref()
                     .is_some_and(|why| why.contains(MemberStatus::AWAITS_VOTE))
                 && member.unready_replicas().is_none()
-                && !matches!(cluster, ClusterAccess::Node(node) if node.health.borrow().problem().is_some());
+                && !matches!(cluster, ClusterAccess::Node(node) if is_unhealthy(node));
             status.leader = leader.map(|leader| leader.name.clone()).unwrap_or_default();
             status.members = member.members.into_values().map(|member| member.name).collect();
             status.members.sort();
@@ -98,6 +100,12 @@ impl Stores {
             Error::invalid(error.to_string()).with_detail("field", "cluster.secret_file")
         })
     }
+}
+
+/// Returns true if a node in this process knows that its calls would fail.
+fn is_unhealthy(node: &NodeHandle) -> bool {
+    let health = *node.health.borrow();
+    health.problem().is_some() || health.has_failed_probe
 }
 
 async fn node_status(cluster: &ClusterAccess) -> Result<NodeStatus> {

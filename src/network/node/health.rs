@@ -1,12 +1,12 @@
 //! Finds out whether a node makes progress.
 //!
 //! Heartbeats prove little: a member still hears its leader while its disk hangs, or while its own
-//! messages get lost. So the driver measures two things:
+//! messages get lost. So the driver measures three things:
 //! 1. How long each disk has been busy with its current operation.
-//! 2. How long ago the member applied an entry or completed a linearizable read. An idle member
-//!    starts such a read itself, a *probe*.
+//! 2. How long ago the member applied an entry or completed a linearizable read.
+//! 3. Whether its reads succeed. A member without recent reads starts one itself, a *probe*.
 //!
-//! Both times are counted in ticks, so that a pause of the whole process raises no alarm.
+//! The times are counted in ticks, so that a pause of the whole process raises no alarm.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,7 +22,7 @@ use crate::core::storage::Disk;
 use crate::core::types::limits::{NODE_STALL_MS_MAX, exceeds, reaches};
 use crate::network::protocol::{MET_ANOTHER_CLUSTER, MemberStatus};
 
-/// Time without progress after which a member starts a probe.
+/// Time without a linearizable read after which a member starts a probe.
 const PROBE_AFTER_MS: u64 = 1_000;
 
 /// Problems of a running node.
@@ -33,6 +33,10 @@ pub(crate) struct Health {
     pub is_behind: bool,
     /// True if only the short messages of the node reach the leader.
     pub loses_long_messages: bool,
+    /// True if a probe has failed, and no read has succeeded since.
+    ///
+    /// The node may still apply entries, for example if only its own messages get lost.
+    pub has_failed_probe: bool,
     /// True if the node serves, but the cluster needs its vote before another node may stop.
     pub awaits_vote: bool,
     /// True if the node has learned that it is no longer a member.
@@ -112,6 +116,7 @@ pub(super) struct HealthMonitor {
     pub health: watch::Sender<Health>,
     disks: Vec<WatchedDisk>,
     ms_without_progress: u64,
+    ms_without_read: u64,
 }
 
 impl HealthMonitor {
@@ -143,7 +148,18 @@ impl HealthMonitor {
     }
 
     pub fn needs_probe(&self) -> bool {
-        reaches!(self.ms_without_progress, PROBE_AFTER_MS)
+        reaches!(self.ms_without_read, PROBE_AFTER_MS)
+    }
+
+    pub fn record_failed_probe(&self) {
+        self.health
+            .send_if_modified(|health| !std::mem::replace(&mut health.has_failed_probe, true));
+    }
+
+    /// Records that a linearizable read has succeeded.
+    pub fn record_read(&mut self, options: &NodeOptions) {
+        self.ms_without_read = 0;
+        self.record_progress(options);
     }
 
     pub fn record_progress(&mut self, options: &NodeOptions) {
@@ -168,12 +184,15 @@ impl HealthMonitor {
 
         self.ms_without_progress =
             if has_other_members { self.ms_without_progress + tick_ms } else { 0 };
+        self.ms_without_read = if has_other_members { self.ms_without_read + tick_ms } else { 0 };
         // An election with a split vote is no stall.
         let limit_ms = NODE_STALL_MS_MAX.max(PROBE_AFTER_MS + 4 * options.raft.election_ms());
         let before = *self.health.borrow();
         let health = Health {
             is_disk_stalled: self.disks.iter().any(|disk| disk.is_stalled),
             is_behind: self.ms_without_progress > limit_ms,
+            // The last probe is outdated if a read has succeeded since, or none is needed.
+            has_failed_probe: before.has_failed_probe && self.ms_without_read > tick_ms,
             ..before
         };
         if health != before {

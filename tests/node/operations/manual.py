@@ -101,6 +101,7 @@ def rotate_certificate_and_token(cluster, load):
     first = cluster.hosts[0]
     shell(commands_of("Certificates"), CLUSTER)
     until(lambda: first.connect().getpeercert()["subject"] == ((("commonName", "db1"),),))
+    assert ("DNS", "plimsoll.internal") in first.connect().getpeercert()["subjectAltName"]
 
     def change_tokens(command):
         shell(f"{command}; for node in n?; do cp admin.token $node/new; mv $node/new $node/admin.token; done", CLUSTER)

@@ -221,10 +221,12 @@ impl RunningMember {
             {
                 failure.reason = FailureReason::NoNode(REMOVED.to_owned());
             }
-            self.probe.take_if(|probe| *probe == response.request);
+            let is_probe = self.probe.take_if(|probe| *probe == response.request).is_some();
             if matches!(response.result, Ok(Success::Read { .. })) {
-                self.driver.monitor.record_progress(&self.driver.options);
+                self.driver.monitor.record_read(&self.driver.options);
                 self.check_vote(true);
+            } else if is_probe {
+                self.driver.monitor.record_failed_probe();
             }
             if let Some(mut response_sender) = self.response_senders.remove(&response.request) {
                 response_sender.send(response.result);

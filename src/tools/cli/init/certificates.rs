@@ -11,6 +11,8 @@ const DAY: Duration = Duration::from_hours(24);
 const AUTHORITY_DAYS: u32 = 3_650;
 /// Apple's systems reject the certificate of a server that is valid for more than 825 days.
 pub const SERVER_DAYS: u32 = 730;
+/// Name in the certificates of all nodes. A gRPC client checks one name for all of its addresses.
+const SHARED_NAME: &str = "plimsoll.internal";
 
 /// A certificate and its key, in PEM.
 pub struct Certified {
@@ -33,7 +35,7 @@ pub fn issue<'a>(
     let issuer = Issuer::new(authority, key);
 
     let certify = |host: &str| {
-        let names = vec![host.trim_end_matches('.').to_owned()];
+        let names = vec![host.trim_end_matches('.').to_owned(), SHARED_NAME.to_owned()];
         let mut server = fields("Plimsoll node", names, SERVER_DAYS)?;
         server.is_ca = IsCa::ExplicitNoCa;
         server.key_usages = vec![KeyUsagePurpose::DigitalSignature];
