@@ -98,3 +98,27 @@ fn quiet_stream_continues_after_a_restart() {
 fn command_ends_at_sigterm_as_process_1() {
     run("network", "command_ends_at_sigterm_as_process_1");
 }
+
+#[test]
+#[ignore = "needs python3, curl, OpenSSL 3, ip, tc and network namespaces"]
+fn alerts_fire_while_a_voter_lacks_entries() {
+    run("alerts", "alerts_fire_while_a_voter_lacks_entries");
+}
+
+#[test]
+#[ignore = "needs python3, curl, OpenSSL 3, ip, tc and network namespaces"]
+fn alerts_fire_while_a_disk_hangs() {
+    run("alerts", "alerts_fire_while_a_disk_hangs");
+}
+
+#[test]
+#[ignore = "needs python3, curl, OpenSSL 3, ip, tc and network namespaces"]
+fn alerts_fire_while_a_link_is_cut() {
+    run("alerts", "alerts_fire_while_a_link_is_cut");
+}
+
+#[test]
+#[ignore = "needs python3, curl, OpenSSL 3, ip, tc and network namespaces"]
+fn alert_fires_while_two_voters_remain() {
+    run("alerts", "alert_fires_while_two_voters_remain");
+}

@@ -72,6 +72,8 @@ pub(crate) mod sole_member;
 mod state;
 #[doc(hidden)]
 pub mod steps;
+#[cfg(feature = "node")]
+pub(crate) mod trailing;
 mod wire;
 
 use std::fmt;

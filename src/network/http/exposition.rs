@@ -51,6 +51,7 @@ impl Collector for NodeMetrics {
             if let Phase::Member(status) = &details.status.phase {
                 write_raft(status, &mut writer)?;
                 write_members(status, &mut writer)?;
+                write_trailing(status, &self.node, &mut writer)?;
                 write_clocks(status, details, &mut writer)?;
                 let help = "Size of the log entries in memory";
                 writer.gauge("log", help, Some(Unit::Bytes), details.log_bytes)?;
@@ -68,6 +69,13 @@ impl Collector for NodeMetrics {
             let help = "Size of the files of the node";
             writer.gauge("data_directory", help, Some(Unit::Bytes), bytes)?;
         }
+        let is_stalled = i64::from(self.node.health.borrow().is_disk_stalled);
+        writer.gauge(
+            "disk_stalled",
+            "1 while a disk of the node hangs, else 0",
+            None,
+            is_stalled,
+        )?;
         self.write_store_counts(&mut writer)?;
         self.write_connections(&mut writer)?;
         self.write_requests(&mut writer)?;
@@ -151,6 +159,27 @@ fn write_members(status: &MemberStatus, writer: &mut MetricWriter<'_>) -> fmt::R
     writer.gauges("member", "Always 1, for each member of the cluster", None, roles)?;
     let help = "Time since the member became unreachable, or 0";
     writer.gauges("member_away", help, Some(Unit::Seconds), unreachable)
+}
+
+/// Exports how long each member has trailed the log. Only the leader has samples.
+fn write_trailing(
+    status: &MemberStatus,
+    node: &NodeHandle,
+    writer: &mut MetricWriter<'_>,
+) -> fmt::Result {
+    let trailing_ms = node.metrics().trailing_ms.borrow().clone();
+    let mut members = Vec::new();
+    if status.raft.role == Role::Leader {
+        for (id, member) in &status.members {
+            let seconds = to_seconds(trailing_ms.get(id).copied().unwrap_or(0));
+            members.push((id.to_string(), member.name.as_str(), seconds));
+        }
+    }
+    let samples = members
+        .iter()
+        .map(|(id, name, seconds)| ([("id", id.as_str()), ("name", *name)], *seconds));
+    let help = "Time for which the member has not kept up with the leader's log, or 0";
+    writer.gauges("member_behind", help, Some(Unit::Seconds), samples)
 }
 
 fn write_clocks(

@@ -1,15 +1,17 @@
 //! Metrics of a node: counters, gauges and histograms.
 //!
-//! Except for the calls of the server, they are atomics with relaxed ordering, so recording never
+//! Except for the calls of the server and the members that trail, they are atomics with relaxed ordering, so recording never
 //! waits, and related metrics may be read at slightly different times. `src/network/http/exposition.rs`
 //! exports them. Values that are part of the node's status are not repeated here.
 
 mod labels;
 mod server;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 pub use labels::{ConnectionKind, ConnectionRejection, RequestKind, RequestResult};
@@ -17,7 +19,7 @@ pub use labels::{ConnectionKind, ConnectionRejection, RequestKind, RequestResult
 pub(crate) use server::CallLabels;
 pub(crate) use server::ServerMetrics;
 
-use crate::core::raft::{Failure, Request, Success};
+use crate::core::raft::{Failure, RaftId, Request, Success};
 
 /// Upper bounds of histogram buckets for times, from 0.1 ms to 10 s.
 const TIME_BOUNDS_NS: &[u64] = &[
@@ -153,6 +155,8 @@ pub struct Metrics {
     /// Memory that the Raft driver leaves to the replicas: 0 until it has loaded its data, and
     /// `u64::MAX` without a limit.
     pub(crate) crdt_quota_bytes: AtomicU64,
+    /// Time for which each member has trailed this leader's log, in milliseconds.
+    pub(crate) trailing_ms: watch::Sender<BTreeMap<RaftId, u64>>,
     /// Failed attempts to connect to a member.
     pub connects_failed: Counter,
     /// Number of open watches (subscriptions to key changes), whether remote or in this process.
@@ -194,6 +198,7 @@ impl Default for Metrics {
             quota_bytes: AtomicU64::new(u64::MAX),
             crdt_bytes: AtomicU64::new(0),
             crdt_quota_bytes: AtomicU64::new(0),
+            trailing_ms: watch::Sender::default(),
             connects_failed: Counter::default(),
             watches: Gauge::default(),
             applied: Counter::default(), // Applied commands.

@@ -247,6 +247,13 @@ impl Node {
         self.replication_progress(id).is_some_and(|it| it.matched >= self.members_changed_at)
     }
 
+    /// Returns the last log index that each other member has confirmed to this leader.
+    #[cfg(feature = "node")]
+    pub(crate) fn confirmed_indexes(&self) -> BTreeMap<RaftId, u64> {
+        let others = self.members.keys().filter(|id| **id != self.id);
+        others.filter_map(|id| Some((*id, self.replication_progress(*id)?.matched))).collect()
+    }
+
     /// Returns true if another node has connected since this node started.
     #[cfg(feature = "node")]
     pub(crate) fn has_met(&self, id: RaftId) -> bool {

@@ -17,6 +17,7 @@ impl RunningMember {
             let gossip = self.driver.gossip.borrow();
             self.membership.tick(&self.node, gossip.as_ref(), now)
         };
+        self.driver.metrics.trailing_ms.send_replace(self.membership.trailing_ms(now));
         self.check_vote(false);
         if self.node.is_removed() {
             let health = &self.driver.monitor.health;
