@@ -82,6 +82,12 @@ fn large_values_cross_a_slow_link_once() {
 }
 
 #[test]
+#[ignore = "needs python3, curl, OpenSSL 3, ip, tc and network namespaces"]
+fn leader_gives_way_behind_a_wrong_mtu() {
+    run("network", "leader_gives_way_behind_a_wrong_mtu");
+}
+
+#[test]
 #[ignore = "needs python3, curl and OpenSSL 3"]
 fn lock_learns_the_clock_bound() {
     run("network", "lock_learns_the_clock_bound");

@@ -71,6 +71,33 @@ def large_values_cross_a_slow_link_once(cluster):
     assert 2_000_000 < sent < 3_000_000, sent
 
 
+def leader_gives_way_behind_a_wrong_mtu(cluster):
+    if lacks_namespaces():
+        return
+    hosts = cluster.init(3)
+    cluster.start()
+    # First the leader's entries get lost, and then the writes that the followers forward to the next leader.
+    for is_outgoing in [True, False]:
+        leader = cluster.leader()
+        followers = [host for host in hosts if host is not leader]
+        addresses = ",".join(f"{host.name}:{host.port + 1}" for host in followers)
+        tc = f"PATH=$PATH:/usr/sbin {leader.enter if is_outgoing else ''} tc"
+        device = "eth0" if is_outgoing else leader.name
+        warnings = leader.log().count("gives way")
+
+        # This queue drops each packet that exceeds its burst.
+        shell(f"{tc} qdisc add dev {device} root tbf rate 1gbit burst 1300 latency 100ms")
+        write = f"set deployments page {'x' * 2_000} --cluster {addresses}"
+        until(lambda write=write: "error" not in cluster.run(write, code=None))
+        assert leader.log().count("gives way") > warnings, leader.log()
+        senders = [leader] if is_outgoing else followers
+        until(lambda senders=senders: all("only short messages reach" in host.log() for host in senders))
+        until(lambda leader=leader: leader.probe("/readyz") != "ok\n")
+
+        shell(f"{tc} qdisc del dev {device} root")
+        until(lambda: all(host.probe("/readyz") == "ok\n" for host in hosts))
+
+
 def lock_learns_the_clock_bound(cluster):
     (host,) = cluster.init(1)
     configure([host], "data_dir: data", "data_dir: data\n    clock_bound: 1h")
