@@ -10,20 +10,8 @@
 
 use std::collections::BTreeMap;
 
-use super::message::ReplicaKind;
+use super::message::{Farewell, ReplicaKind};
 use crate::core::crdt::{MemberId, WriteIdSet};
-
-/// Last report of a node.
-#[derive(Debug)]
-pub(super) struct Farewell {
-    pub sender: MemberId,
-    /// [`Peer::start`](super::Peer::start) of the sender.
-    pub start: u64,
-    /// All writes of the sender's volatile replica.
-    pub volatile: WriteIdSet,
-    /// All writes of the sender's durable replica.
-    pub durable: WriteIdSet,
-}
 
 /// The newest farewell of each sender, since this node has started.
 #[derive(Debug, Default)]

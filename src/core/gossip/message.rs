@@ -13,7 +13,6 @@
 
 use bytes::Bytes;
 
-use super::farewell::Farewell;
 use crate::core::crdt::{Body, Envelope, MemberId, WriteIdSet};
 use crate::core::types::codec::{DecodeError, Reader, Writer};
 
@@ -58,6 +57,18 @@ pub(super) enum Message {
     Replica(ReplicaKind, Incoming),
     /// Last report of a node that accepts no more writes.
     Farewell(Farewell),
+}
+
+/// Ids of all writes of a node, as of its last write.
+#[derive(Debug)]
+pub(super) struct Farewell {
+    pub sender: MemberId,
+    /// [`Peer::start`](super::Peer::start) of the sender.
+    pub start: u64,
+    /// All writes of the sender's volatile replica.
+    pub volatile: WriteIdSet,
+    /// All writes of the sender's durable replica.
+    pub durable: WriteIdSet,
 }
 
 /// A message that a replica receives from another member.

@@ -16,10 +16,10 @@ use super::call_context::CallContext;
 use super::copying::CopyState;
 use super::dissemination::Disseminator;
 use super::failure_detector::{FailureDetector, KnownPeer};
-use super::farewell::{Farewell, Farewells};
+use super::farewell::Farewells;
 use super::lag::Lag;
 use super::message::{
-    Message, Outgoing, ReplicaKind, encode_failure_detector_packet, encode_farewell,
+    Farewell, Message, Outgoing, ReplicaKind, encode_failure_detector_packet, encode_farewell,
 };
 use super::peer::Peer;
 use super::random::Random;
