@@ -230,7 +230,7 @@ impl Fetcher {
         let fetch = self.scheduled.take_if(|fetch| fetch.due_ms <= context.now.monotonic_ms)?;
 
         // By now, the writes may have arrived anyway, or the source may have stopped responding.
-        let have_all_arrived = fetch.source_writes.is_subset(replica.received_writes());
+        let have_all_arrived = fetch.source_writes.is_subset(replica.arrived_writes());
         if have_all_arrived || !self.is_responsive(fetch.source, context) {
             return None;
         }

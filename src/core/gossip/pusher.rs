@@ -122,8 +122,9 @@ impl Pusher {
         context: &mut CallContext<'_>,
     ) {
         // Several members announce the same writes, so skip writes that were already requested.
+        // A hint can also follow a push so closely that the disk does not have its writes yet.
         let missing =
-            announced.difference(replica.received_writes()).difference(&self.requested_writes);
+            announced.difference(replica.arrived_writes()).difference(&self.requested_writes);
         let may_request = replica.has_joined() && context.is_live(member);
         if !missing.is_empty() && may_request {
             self.requested_writes.insert_all(&missing);

@@ -406,6 +406,11 @@ impl Replica {
         &self.committed_state().received_writes
     }
 
+    /// Like [`Self::received_writes`], but includes the writes that still wait for the disk.
+    pub(crate) fn arrived_writes(&self) -> &WriteIdSet {
+        &self.state.received_writes
+    }
+
     /// Returns the writes that all members are known to have received.
     #[must_use]
     pub fn known_to_all(&self) -> WriteIdSet {
