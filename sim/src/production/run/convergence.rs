@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use plimsoll::crdt::{MemberId, Replica};
 use plimsoll::gossip::ReplicaKind;
-use plimsoll::limits::CLOCK_RESERVE_MS;
+use plimsoll::limits::{CLOCK_RESERVE_MS, NODE_STALL_MS_MAX};
 use plimsoll::protocol::CrdtStatus;
 
 use super::Run;
@@ -90,7 +90,8 @@ impl Run {
         let latest_time = state.highest_clock_reading().max(latest_time_in_writes);
 
         // Add a margin, because a restart can move a replica's timestamps ahead by this much.
-        let new_time = latest_time.after(CLOCK_RESERVE_MS);
+        // The second part applies after a slow disk.
+        let new_time = latest_time.after(CLOCK_RESERVE_MS + NODE_STALL_MS_MAX);
         for host in &mut state.hosts {
             host.set_wall_time(new_time);
         }

@@ -38,9 +38,9 @@ impl ReplicaPart<'_> {
         let Some(node) = &mut replicas.node else { return };
         let persister = replicas.disk.persister_mut();
         if !persister.is_saving_timestamp_limit()
-            && let Some(new_limit) = node.wanted_reservation(now)
+            && let Some(wanted) = node.wanted_reservation(now)
         {
-            persister.raise_timestamp_limit(new_limit);
+            let new_limit = persister.reserve_timestamps(wanted, now);
             let highest_in_cluster = &mut self.replicas.highest_timestamp_limit;
             *highest_in_cluster = new_limit.max(*highest_in_cluster);
         }

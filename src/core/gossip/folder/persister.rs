@@ -23,7 +23,8 @@ use crate::core::gossip::node::Node;
 use crate::core::storage::StoredEntry;
 use crate::core::types::clock::{Now, UnixMillis};
 use crate::core::types::limits::{
-    CRDT_RECORD_BYTES_MAX, CRDT_SNAPSHOT_BYTES_MIN, crossed, reaches,
+    CLOCK_RESERVE_MS, CRDT_RECORD_BYTES_MAX, CRDT_SNAPSHOT_BYTES_MIN, NODE_STALL_MS_MAX, crossed,
+    reaches,
 };
 
 /// Epoch of the member list with which a cluster is created.
@@ -66,6 +67,10 @@ pub struct Persister {
     metadata_on_disk: ReplicaMetadata,
     /// Newest metadata of the replicas. It is queued for the disk, and may not be durable yet.
     newest_metadata: ReplicaMetadata,
+    /// Monotonic time since which a higher timestamp limit is being saved, in milliseconds.
+    saves_limit_since_ms: Option<u64>,
+    /// Time that the saves of the last two timestamp limits have taken, in milliseconds.
+    limit_saves_ms: [u64; 2],
     /// Member list that the replicas use. None until they start.
     member_list_in_use: Option<MemberList>,
     /// State of the CRDT replica as read from disk at startup. None once the replica has started.
@@ -97,6 +102,8 @@ impl Persister {
             commands: VecDeque::new(),
             newest_metadata: metadata.clone(),
             metadata_on_disk: metadata,
+            saves_limit_since_ms: None,
+            limit_saves_ms: [0; 2],
             member_list_in_use: None,
 
             // These are set when the replica starts.
@@ -140,6 +147,12 @@ impl Persister {
             DiskEvent::MetadataSaved(metadata) => {
                 node.reserve(metadata.reserved_until);
                 self.metadata_on_disk = metadata;
+                if !self.is_saving_timestamp_limit()
+                    && let Some(since_ms) = self.saves_limit_since_ms.take()
+                {
+                    let save_ms = now.monotonic_ms.saturating_sub(since_ms);
+                    self.limit_saves_ms = [self.limit_saves_ms[1], save_ms];
+                }
                 Progress::MetadataInUse { is_list_new: self.use_member_list_on_disk(node, now) }
             }
             DiskEvent::LogStarted(snapshot) => {
@@ -334,6 +347,18 @@ impl Persister {
         let metadata = &mut self.newest_metadata;
         metadata.reserved_until = metadata.reserved_until.max(limit);
         self.save_metadata();
+    }
+
+    /// Saves the timestamp limit that the replicas want, or a higher one. Returns that limit.
+    pub fn reserve_timestamps(&mut self, wanted: UnixMillis, now: Now) -> UnixMillis {
+        // On a slow disk, each limit would have passed by the time it is durable, and no write would
+        // ever run. But a crash moves the clock ahead to the limit, so one slow save is not enough.
+        let save_ms = self.limit_saves_ms[0].min(self.limit_saves_ms[1]);
+        let margin_ms = (2 * save_ms).saturating_sub(CLOCK_RESERVE_MS).min(NODE_STALL_MS_MAX);
+        let limit = wanted.after(margin_ms);
+        self.saves_limit_since_ms = Some(now.monotonic_ms);
+        self.raise_timestamp_limit(limit);
+        limit
     }
 
     /// Lowers the saved upper limit for the timestamps of this node's writes, at shutdown.

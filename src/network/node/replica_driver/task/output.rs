@@ -28,15 +28,21 @@ impl ReplicaDriver {
     /// Does the pending work of the CRDT replicas: disk writes, gossip messages and client
     /// responses.
     pub(super) fn process_output(&mut self) {
+        // A write that has waited for one timestamp limit must not wait behind the next one too.
+        self.save_changes();
         self.raise_timestamp_limit_if_needed();
-        if let Some(disk) = &mut self.disk {
-            disk.persister.save_changes(&mut self.gossip_node);
-            disk.send_commands();
-        }
+        self.save_changes();
         self.send_messages();
         // Publish before responding, so that a caller can read its own write.
         self.publish_replicas();
         self.writes.respond();
+    }
+
+    fn save_changes(&mut self) {
+        if let Some(disk) = &mut self.disk {
+            disk.persister.save_changes(&mut self.gossip_node);
+            disk.send_commands();
+        }
     }
 
     /// Saves a higher upper limit for write timestamps to disk, before writes reach the current
@@ -60,7 +66,7 @@ impl ReplicaDriver {
 
         let Some(ReplicaDisk { persister, .. }) = &mut self.disk else { return };
         if let Some(new_limit) = self.gossip_node.wanted_reservation(now) {
-            persister.raise_timestamp_limit(new_limit);
+            persister.reserve_timestamps(new_limit, now);
         } else {
             // No higher limit is coming, so writes that wait for one must succeed or fail now.
             self.writes.retry_blocked_writes(&mut self.gossip_node, now);
