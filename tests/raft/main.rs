@@ -4,6 +4,7 @@
 
 mod helpers;
 
+mod catch_up;
 mod costs;
 #[cfg(deliberate_bugs)]
 mod mutants;

@@ -33,6 +33,10 @@ pub struct Log {
     last_compacted_timestamp: UnixMillis,
     /// Estimated memory that all entries in this log use, in bytes.
     entry_bytes: usize,
+    /// Last index of the *released* entries: those that stay only for a follower that catches up.
+    last_released_index: u64,
+    /// Part of `entry_bytes` that the released entries use.
+    released_bytes: usize,
     hard_state: HardState,
     configuration: ConfState,
     /// Snapshot for followers that need entries from before the start of the log.
@@ -62,6 +66,8 @@ impl Log {
             last_compacted_term: snapshot.term,
             last_compacted_timestamp: snapshot.machine.log_time(),
             entry_bytes: 0,
+            last_released_index: snapshot.index,
+            released_bytes: 0,
             hard_state: snapshot.initial_hard_state(),
             configuration: snapshot.configuration.clone(),
             // We have no encoded copy of the snapshot yet that we could send to followers.
@@ -129,6 +135,16 @@ impl Log {
         self.entry_bytes
     }
 
+    /// Returns the size of the entries that stay only for a follower that catches up, in bytes.
+    pub(super) const fn released_bytes(&self) -> usize {
+        self.released_bytes
+    }
+
+    /// Returns the size of the other entries, in bytes.
+    pub(super) const fn unreleased_bytes(&self) -> usize {
+        self.entry_bytes - self.released_bytes
+    }
+
     /// Returns the timestamp (*stamp*) of the newest command in the log, including compacted
     /// commands.
     #[must_use]
@@ -192,11 +208,27 @@ impl Log {
         self.hard_state = HardState { commit: hard_state.commit.max(snapshot.index), ..hard_state };
     }
 
+    /// Marks the entries up to and including an index as released. A saved snapshot must cover them.
+    pub(super) fn release_up_to(&mut self, index: u64) {
+        let first = self.first_index().max(self.last_released_index + 1);
+        let entries = (first..=index).filter_map(|index| self.entry(index));
+        self.released_bytes += entries.map(entry_bytes).sum::<usize>();
+        self.last_released_index = self.last_released_index.max(index);
+    }
+
+    /// Removes the released entries up to and including an index.
+    pub(super) fn free_released_up_to(&mut self, index: u64) {
+        self.compact_up_to(index.min(self.last_released_index));
+    }
+
     /// Removes the entries up to and including an index.
     pub(super) fn compact_up_to(&mut self, index: u64) {
         while self.first_index() <= index {
             let Some(entry) = self.entries.pop_front() else { return };
             self.entry_bytes -= entry_bytes(&entry);
+            if entry.index <= self.last_released_index {
+                self.released_bytes -= entry_bytes(&entry);
+            }
             self.last_compacted_index = entry.index;
             self.last_compacted_term = entry.term;
 

@@ -9,6 +9,8 @@
 //! 3. While that snapshot is being saved, writes wait rather than let the log outgrow the disk or the memory.
 //! 4. Writes also wait while the uncommitted entries take their part of the memory.
 //!
+//! A leader also has memory to spare, in which it keeps entries for a follower that catches up.
+//!
 //! The CRDT replicas share the memory. Each side may use what the other leaves, and always a small
 //! part of the reserve, so that neither shuts the other out. `src/core/gossip/quota.rs` admits their puts.
 
@@ -158,6 +160,11 @@ impl Quota {
         Ok(())
     }
 
+    /// Returns the size of the puts that the leader has proposed and not applied, in bytes.
+    pub(super) const fn reserved_bytes(&self) -> u64 {
+        self.proposed_bytes
+    }
+
     pub(super) fn record_proposal(&mut self, index: u64, put_bytes: u64) {
         self.proposals.push_back((index, put_bytes));
         self.proposed_bytes += put_bytes;
@@ -174,7 +181,7 @@ impl Quota {
     /// On their way to the disk and to the followers, entries are copied several times.
     pub(super) fn uncommitted_bytes_max(&self) -> u64 {
         // raft-rs requires room for a whole message.
-        let of_memory = |bytes: u64| (bytes / 64).max(RAFT_MESSAGE_BYTES_MAX);
+        let of_memory = |bytes: u64| (bytes / 64).max(limit!(RAFT_MESSAGE_BYTES_MAX));
         self.memory_bytes.map_or(u64::MAX, of_memory).min(limit!(RAFT_UNCOMMITTED_BYTES_MAX))
     }
 
@@ -189,6 +196,18 @@ impl Quota {
     pub(super) fn spare_log_bytes(&self, usage: Usage) -> u64 {
         let taken = usage.data / 4 * usage.memory_per_four_bytes() + self.replica_bytes;
         self.memory_bytes.map_or(u64::MAX, |bytes| usage.divide(bytes).0.saturating_sub(taken) / 4)
+    }
+
+    /// Returns the size of the entries that a leader can keep for followers that catch up, in bytes.
+    ///
+    /// A leader holds its data and the snapshot that it sends, but no second copy of the data, as a
+    /// follower does. The entries get half of what that leaves, because the allocator adds to them.
+    pub(super) fn kept_log_bytes_max(&self, usage: Usage) -> u64 {
+        let Some(memory) = self.memory_bytes else { return u64::MAX };
+        let (budget, _) = usage.divide(memory);
+        let taken = usage.data / 4 * 9 + self.replica_bytes;
+        // The reserve has room for the log of a start, which a running leader does not need.
+        (budget.saturating_sub(taken) / 2).max(self.log_bytes_max())
     }
 
     /// Returns true if a snapshot fits on the disk. A failed one would stop the node.

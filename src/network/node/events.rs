@@ -162,6 +162,14 @@ impl RaftEvents {
         self.warn_once_if_elected_despite_clock_skew(&status);
     }
 
+    /// Warns of each attempt of a follower to catch up that this leader has given up.
+    pub fn log_failed_catch_ups(&self, node: &mut Node) {
+        while let Some((id, why)) = node.poll_failed_catch_up() {
+            let name = node.members().get(&id).map_or("?", |member| member.name.as_str());
+            warn!(target: SNAPSHOT, node = self.name, %id, name, why, "a member cannot catch up");
+        }
+    }
+
     /// Warns once if the log time is far ahead of this node's clock, so that deadlines look late.
     pub fn check_log_time(&mut self, node: &Node, now: Now, clock_bound_ms: u64) {
         let lead_ms = node.machine().log_time().0.saturating_sub(now.wall.0);

@@ -50,6 +50,7 @@ impl Node {
             snapshots,
             snapshot_sender,
             snapshot_receiver,
+            catch_ups,
             deferred_work,
             unsent_messages: _,
             disk_writes: _,
@@ -62,7 +63,7 @@ impl Node {
         members.keys().for_each(|member| member.hash(hasher));
         (membership_change_request, known_formats).hash(hasher);
         format!("{leadership:?}{clocks:?}{writes:?}{reads:?}").hash(hasher);
-        format!("{snapshots:?}{snapshot_sender:?}{snapshot_receiver:?}").hash(hasher);
+        format!("{snapshots:?}{snapshot_sender:?}{snapshot_receiver:?}{catch_ups:?}").hash(hasher);
         deferred_work.iter().for_each(|work| work.hash_content(hasher));
 
         // A node rejects vote requests until its leader has been silent for an election timeout.

@@ -11,11 +11,14 @@
 //! - `writes` and `reads` track requests until they end.
 //! - `clock_checks` compares the node's wall clock with the clocks of the other voters.
 //! - `snapshots` takes snapshots; `snapshot_sender` and `snapshot_receiver` transfer them.
+//! - `catch_up` keeps the entries that a follower needs after its snapshot.
 //! - `membership` changes the members.
 //! - `format` switches the cluster to a newer format version.
+//! - `leftovers` lists what the node holds for unfinished work.
 //! - `fingerprint` hashes the state for a model checker.
 
 mod apply;
+mod catch_up;
 mod clock_checks;
 mod disk_write;
 mod elections;
@@ -24,6 +27,7 @@ mod flow;
 mod format;
 mod giving_way;
 mod leading;
+mod leftovers;
 mod membership;
 mod raft_rs;
 mod reads;
@@ -55,6 +59,7 @@ use crate::core::storage::Recovered;
 use crate::core::types::limits::{RAFT_MESSAGE_BYTES_MAX, RAFT_REQUESTS_MAX, limit, reaches};
 
 pub(super) use apply::decode_change;
+use catch_up::CatchUps;
 pub use disk_write::DiskWrite;
 use elections::ElectionState;
 use giving_way::GivingWay;
@@ -121,6 +126,7 @@ pub struct Node {
     snapshots: Snapshots,
     snapshot_sender: SnapshotSender,
     snapshot_receiver: SnapshotReceiver,
+    catch_ups: CatchUps,
 
     /// Output of raft-rs, such as messages to send, that waits for a disk sync. Oldest first.
     deferred_work: VecDeque<DeferredWork>,
@@ -242,6 +248,7 @@ impl Node {
             snapshots: Snapshots::new(snapshot.index, snapshot_size as u64),
             snapshot_sender: SnapshotSender::default(),
             snapshot_receiver: SnapshotReceiver::default(),
+            catch_ups: CatchUps::default(),
             deferred_work: VecDeque::new(),
             unsent_messages: VecDeque::new(),
             disk_writes: VecDeque::new(),
@@ -281,6 +288,8 @@ impl Node {
         self.retry_writes(now);
         self.retry_reads(now);
         self.retry_snapshot_transfers(now);
+        self.tick_catch_ups(now);
+        self.drop_overtaken_snapshot();
 
         // These steps may have produced more output, such as new entries to persist and replicate.
         self.process_raft_output(now);
@@ -507,6 +516,7 @@ impl Node {
 
         // The entries that we've applied may let us answer reads, or make a new snapshot due.
         self.respond_to_reads();
+        self.quota.forget_proposals(self.applied_index);
         self.trim_log();
         self.start_snapshot_if_due();
     }

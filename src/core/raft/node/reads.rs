@@ -70,6 +70,11 @@ impl Reads {
         self.waiting.len()
     }
 
+    /// Returns the length of the queue and the number of batches, which may list reads that have ended.
+    pub fn listed_count(&self) -> usize {
+        self.queued.len() + self.unconfirmed.len() + self.confirmed.len()
+    }
+
     /// Removes and returns all waiting reads.
     pub fn drain(&mut self) -> Vec<RequestId> {
         let waiting = std::mem::take(self).waiting;

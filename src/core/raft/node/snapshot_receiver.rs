@@ -51,6 +51,12 @@ impl SnapshotReceiver {
         received
     }
 
+    /// Returns the size of the snapshots that have arrived in part or in full, in bytes.
+    pub fn bytes(&self) -> usize {
+        let partial = self.partial.as_ref().map_or(0, |snapshot| snapshot.bytes.len());
+        partial + self.complete.as_ref().map_or(0, |snapshot| snapshot.bytes.len())
+    }
+
     fn has_all_chunks(&self, id: SnapshotId) -> bool {
         self.complete.as_ref().is_some_and(|snapshot| snapshot.id == id)
     }
@@ -75,6 +81,17 @@ impl Node {
         let acked_bytes =
             if is_unneeded { id.snapshot_size() } else { self.store_chunk(id, offset, chunk) };
         self.transmit(leader, Body::ChunkReceived { snapshot: id, offset: acked_bytes }, now);
+    }
+
+    /// Frees a snapshot whose entries this node has got in another way, as from a new leader's log.
+    pub(super) fn drop_overtaken_snapshot(&mut self) {
+        // raft-rs counts a snapshot as committed as soon as it accepts it, before the node takes the data.
+        if self.raw_node.snap().is_some() {
+            return;
+        }
+        let commit_index = self.commit();
+        self.snapshot_receiver.partial.take_if(|snapshot| snapshot.id.index <= commit_index);
+        self.snapshot_receiver.complete.take_if(|snapshot| snapshot.id.index <= commit_index);
     }
 
     /// Adds a chunk to the snapshot that is being received. Returns the number of bytes received so

@@ -13,6 +13,7 @@ use raft::SnapshotStatus;
 use raft::eraftpb::{ConfState, Message};
 
 use super::Node;
+use super::catch_up::CatchUps;
 use super::raft_rs::member_ids;
 use crate::core::raft::log::SendableSnapshot;
 use crate::core::raft::message::{Body, SnapshotId};
@@ -25,12 +26,17 @@ use crate::core::types::limits::{
 /// The leader aborts a snapshot transfer if the follower is silent for this many election timeouts.
 const TRANSFER_ABORT_TIMEOUTS: u64 = 5;
 
+/// Size of a snapshot that a slow follower decodes or saves in a second, in bytes.
+const INSTALLED_BYTES_PER_SECOND: u64 = 16 << 20;
+
 /// Snapshot transfers from this node to its followers.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotSender {
     /// Newest snapshot, kept in memory so that the leader can send it to followers. A large
     /// snapshot is dropped once no follower is receiving it.
     cached: Option<EncodedSnapshot>,
+    /// Monotonic time at which that snapshot was saved, in milliseconds.
+    cached_ms: u64,
     /// Snapshot transfers in progress, by the id of the receiving follower.
     transfers: BTreeMap<RaftId, Transfer>,
 }
@@ -64,6 +70,15 @@ impl SnapshotSender {
         if let Some(transfer) = self.transfers.get_mut(&follower) {
             (transfer.last_ack_ms, transfer.last_sent_ms) = (now.monotonic_ms, now.monotonic_ms);
         }
+    }
+
+    pub fn transfer_count(&self) -> usize {
+        self.transfers.len()
+    }
+
+    /// Returns the size of the cached snapshot in bytes, or 0.
+    pub fn cached_bytes(&self) -> u64 {
+        self.cached.as_ref().map_or(0, |cached| cached.id.snapshot_size())
     }
 
     /// Returns the cached snapshot that a message instructs a follower to install. Returns None if
@@ -108,9 +123,11 @@ impl Node {
         meta: SnapshotMeta,
         snapshot_configuration: ConfState,
         bytes: Bytes,
+        now: Now,
     ) {
         let id = SnapshotId::new(meta.index, meta.term, &bytes);
         self.snapshot_sender.cached = Some(EncodedSnapshot { id, bytes });
+        self.snapshot_sender.cached_ms = now.monotonic_ms;
 
         // A follower rejects a snapshot that doesn't list it as a member. Any member may need this
         // snapshot, so it's sendable only if it lists all of them.
@@ -146,6 +163,8 @@ impl Node {
             self.raw_node.report_snapshot(follower.0, SnapshotStatus::Failure);
             return;
         };
+
+        self.catch_ups.begin(follower, snapshot.id, now);
 
         // Hold the message back until we've transferred all of the data, in chunks.
         let transfer = Transfer {
@@ -205,6 +224,12 @@ impl Node {
         self.free_cached_snapshot_if_large_and_unused();
     }
 
+    /// Returns the time for which a follower may be silent while it installs a snapshot, in milliseconds.
+    pub(super) fn installation_timeout_ms(&self, snapshot: SnapshotId) -> u64 {
+        let work_ms = snapshot.snapshot_size() / INSTALLED_BYTES_PER_SECOND * 1_000;
+        limit!(TRANSFER_ABORT_TIMEOUTS) * self.options.election_ms() + work_ms
+    }
+
     /// Resumes stalled snapshot transfers, and aborts those whose follower no longer responds.
     pub(super) fn retry_snapshot_transfers(&mut self, now: Now) {
         // The election timeout is our measure of how long a healthy node may take to respond.
@@ -212,13 +237,22 @@ impl Node {
         let resume_after_ms = self.options.election_ms() / 2;
         let followers: Vec<_> = self.snapshot_sender.transfers.keys().copied().collect();
         for follower in followers {
+            let installation_ms =
+                self.installation_timeout_ms(self.snapshot_sender.transfers[&follower].snapshot.id);
             let Some(transfer) = self.snapshot_sender.transfers.get_mut(&follower) else {
                 continue;
             };
+            // The follower decodes the snapshot before it acknowledges the last chunk.
+            let is_sent = transfer.sent_bytes == transfer.snapshot.id.snapshot_size();
+            let timeout_ms = if is_sent { installation_ms } else { abort_after_ms };
             if crossed!(
                 TRANSFER_ABORT_TIMEOUTS,
-                now.monotonic_ms - transfer.last_ack_ms >= abort_after_ms
+                now.monotonic_ms - transfer.last_ack_ms >= timeout_ms
             ) {
+                let acked = transfer.acked_bytes;
+                let size = transfer.snapshot.id.snapshot_size();
+                let why = format!("its snapshot has stalled after {acked} of {size} bytes");
+                self.catch_ups.give_up(follower, why);
                 self.snapshot_sender.transfers.remove(&follower);
                 self.raw_node.report_snapshot(follower.0, SnapshotStatus::Failure);
                 self.free_cached_snapshot_if_large_and_unused();
@@ -229,10 +263,16 @@ impl Node {
                 self.transmit(follower, query, now);
             }
         }
+
+        // The follower that asked for the snapshot may have gone before its transfer began.
+        if now.monotonic_ms - self.snapshot_sender.cached_ms >= abort_after_ms {
+            self.free_cached_snapshot_if_large_and_unused();
+        }
     }
 
     pub(super) fn stop_snapshot_transfers(&mut self) {
         self.snapshot_sender.transfers.clear();
+        self.catch_ups = CatchUps::default();
         self.free_cached_snapshot_if_large_and_unused();
     }
 

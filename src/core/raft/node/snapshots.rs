@@ -160,7 +160,7 @@ impl Node {
         // Replace the snapshot that we cache for lagging followers.
         match data_to_cache {
             Some(data) => {
-                self.cache_snapshot_for_followers(meta, finished_save.configuration, data)
+                self.cache_snapshot_for_followers(meta, finished_save.configuration, data, now)
             }
             None => self.drop_cached_snapshot(),
         }
@@ -180,20 +180,22 @@ impl Node {
         let log = self.raw_node.mut_store();
         let first_retained =
             log.first_index_to_retain(snapshot_index, max_tail_entries, max_tail_bytes);
-        log.compact_up_to(first_retained - 1);
+        log.release_up_to(first_retained - 1);
+        self.free_released_entries();
     }
 
     /// Frees old entries that neither this node nor a follower needs. They stay on disk.
     pub(super) fn trim_log(&mut self) {
+        self.free_released_entries();
         let raft = &self.raw_node.raft;
         let followers = raft.prs().iter().filter(|_| self.is_leader());
         let last_unneeded = followers.map(|(_, it)| it.matched).fold(self.applied_index, u64::min);
         let log = self.raw_node.mut_store();
-        let bytes_before = log.bytes();
+        let bytes_before = log.unreleased_bytes();
         while exceeds!(log.bytes(), LOG_TAIL_BYTES) && log.first_index() <= last_unneeded {
             log.compact_up_to(log.first_index());
         }
-        self.snapshots.trimmed_bytes += bytes_before - log.bytes();
+        self.snapshots.trimmed_bytes += bytes_before - log.unreleased_bytes();
     }
 
     /// Starts a snapshot if enough entries were applied since the last one, or if a follower needs
@@ -244,7 +246,8 @@ impl Node {
     /// Returns true if the log has grown enough since the last snapshot to justify a new one.
     fn is_snapshot_due(&self) -> bool {
         let new_entry_count = self.applied_index - self.snapshots.newest_index;
-        let log_bytes = (self.log().bytes() + self.snapshots.trimmed_bytes) as u64;
+        // Another snapshot would not free the entries that stay for a follower.
+        let log_bytes = (self.log().unreleased_bytes() + self.snapshots.trimmed_bytes) as u64;
 
         // Normally, we take a snapshot after a certain number of entries. But a snapshot of a large
         // state is expensive, so the log must also have grown in proportion to the last snapshot.

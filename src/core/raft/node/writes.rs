@@ -397,8 +397,7 @@ impl Node {
         }
     }
 
-    fn check_quota(&mut self, command: &EncodedCommand, now: Now) -> Result<(), ForwardRejection> {
-        self.quota.forget_proposals(self.applied_index);
+    fn check_quota(&self, command: &EncodedCommand, now: Now) -> Result<(), ForwardRejection> {
         self.quota.admit(
             self.usage(),
             command.put_bytes,

@@ -378,6 +378,7 @@ impl RunningMember {
         self.node.handle_tick(now);
         self.commit_notices.forwarders.clear();
         self.reporter.log_member_and_clock_changes(&self.node, now);
+        self.reporter.log_failed_catch_ups(&mut self.node);
         self.reporter.check_log_time(&self.node, now, self.driver.options.raft.clock_bound_ms);
         self.publish_members();
         self.manage_membership(now);
