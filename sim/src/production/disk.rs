@@ -6,12 +6,24 @@
 //! A *crash seed* is a random number that decides whether the power fails, and which unsynced data
 //! then survives.
 
+use std::cell::Cell;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use plimsoll::storage::{Disk, DiskError, MemDisk, SharedDisk, Storage, StorageOptions};
 
 use crate::world::{crash_and_maybe_lose_power, cut_power};
+
+thread_local! {
+    static ROOM_BYTES: Cell<Option<u64>> = const { Cell::new(None) };
+}
+
+/// Lets all disks of the run on this thread report ample room.
+///
+/// Only a node that knows the room of its disk compares the files of its log with its memory.
+pub(super) fn report_room_of_disks() {
+    ROOM_BYTES.set(Some(1 << 40));
+}
 
 /// In-memory disk of a simulated machine. It survives crashes, and clones refer to the same disk.
 #[derive(Clone, Debug, Default)]
@@ -90,6 +102,14 @@ pub(super) fn last_log_index(disk: MemDisk, options: StorageOptions) -> u64 {
     recovered.entries.last().map_or(snapshot_index, |entry| entry.index)
 }
 
+/// Returns the size of the entries that a start would read beside the snapshot, in bytes.
+pub(super) fn replayed_bytes(disk: MemDisk, options: StorageOptions) -> u64 {
+    let (_, recovered) = Storage::open(disk, options).expect("the disk of a running node opens");
+    let snapshot_index = recovered.snapshot.map_or(0, |(meta, _)| meta.index);
+    let entries = recovered.entries.iter().filter(|entry| entry.index > snapshot_index);
+    entries.map(|entry| (entry.data.len() + entry.context.len()) as u64).sum()
+}
+
 impl SharedDisk for HostDisk {
     fn beside(&self) -> Self {
         self.clone()
@@ -123,5 +143,9 @@ impl Disk for HostDisk {
 
     fn sync_names(&mut self) -> Result<(), DiskError> {
         self.lock().sync_names()
+    }
+
+    fn room(&self) -> Option<u64> {
+        ROOM_BYTES.get()
     }
 }

@@ -11,6 +11,7 @@
 //! - `service` has the scenarios `links` and `rollouts`, in which every call must succeed.
 //! - `run` simulates one seed of the scenario `nodes`, from the start of the cluster to the final
 //!   checks. All end in a `report`.
+//! - `quiet` checks that a node of a quiet cluster holds no leftovers.
 //! - `replica_clients` and `replica_calls` carry the operations of [`crate::replica_workload`] to
 //!   the CRDT replicas.
 //! - `remote_clients` use the shipped client.
@@ -47,6 +48,7 @@ mod membership;
 mod observer;
 mod programs;
 mod proxy;
+mod quiet;
 mod remote_clients;
 mod replica_calls;
 pub(crate) mod replica_checker;

@@ -226,6 +226,11 @@ impl Run {
     /// Runs the whole simulation: injects faults into a cluster, repairs the faults, and checks
     /// that the cluster recovers.
     async fn simulate(&mut self) -> Result<Summary, Violation> {
+        if let Some(bytes) = plimsoll::system::memory_bytes() {
+            let text = format_args!("each node has {bytes} bytes of memory");
+            self.shared.lock().event_log.add(None, EventKind::Major, text);
+        }
+
         // Start the nodes, one shortly after the other, and the clients.
         for host_index in self.expected_member_hosts() {
             let start_ms = u64::from(host_index) * START_STAGGER_MS;
@@ -253,6 +258,7 @@ impl Run {
         let summary = self.check_history()?;
         self.expect_full_capacity().await?;
         self.expect_constant_memory().await?;
+        self.expect_quiet_nodes().await?;
         if self.shared.lock().plan.natural.is_multiple_of(3) {
             self.expect_log_time_to_survive_clock_faults().await?;
         } else {

@@ -2,7 +2,7 @@
 #![allow(missing_docs, reason = "the methods do what their namesakes in POSIX do")]
 
 use std::any::Any;
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::fs::{Metadata, TryLockError};
 use std::io::{ErrorKind, Read, Result, Seek, SeekFrom, Write};
 use std::path::Path;
@@ -64,11 +64,17 @@ pub trait Descriptor: Send + Sync + std::fmt::Debug {
 
 thread_local! {
     static SYSTEM: OnceCell<Arc<dyn System>> = const { OnceCell::new() };
+    static MEMORY_BYTES: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
 /// Sets the system for the run on this thread.
 pub fn install(system: Arc<dyn System>) {
     assert!(SYSTEM.with(|it| it.set(system)).is_ok(), "each run has its own thread");
+}
+
+/// Sets the memory of the nodes that start from now on, in the run on this thread.
+pub fn set_memory_bytes(bytes: u64) {
+    MEMORY_BYTES.set(Some(bytes));
 }
 
 /// Fails in a run of bare nodes, which get their disks and clocks as options.
@@ -96,8 +102,9 @@ pub(crate) const fn free_bytes(_folder: &Path) -> Option<u64> {
     None
 }
 
-pub(crate) const fn memory_bytes() -> Option<u64> {
-    None
+/// Returns None while the run has set no limit.
+pub fn memory_bytes() -> Option<u64> {
+    MEMORY_BYTES.get()
 }
 
 pub(crate) fn exists(path: &Path) -> Result<bool> {

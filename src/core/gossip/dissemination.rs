@@ -89,6 +89,11 @@ impl Disseminator {
         }
     }
 
+    #[cfg(simulated)]
+    pub fn fetch_count(&self) -> u64 {
+        self.fetcher.fetch_count()
+    }
+
     /// Handles a message from another member.
     pub fn handle(&mut self, message: Incoming, context: &mut CallContext<'_>) {
         match message {

@@ -66,6 +66,12 @@ impl Fetcher {
         }
     }
 
+    /// Returns the number of running and scheduled fetches.
+    #[cfg(simulated)]
+    pub fn fetch_count(&self) -> u64 {
+        u64::from(self.pending.is_some()) + u64::from(self.scheduled.is_some())
+    }
+
     /// Schedules a fetch from a member that has writes which this replica lacks.
     pub fn schedule_fetch(&mut self, source: MemberId, source_writes: WriteIdSet, now_ms: u64) {
         let is_avoided =

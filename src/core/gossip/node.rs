@@ -385,6 +385,16 @@ impl Node {
         it.crossing_writes * (map.memory_bytes / map.len().max(1) as u64)
     }
 
+    /// Returns the name and amount of what the replicas hold for unfinished work.
+    #[cfg(simulated)]
+    pub(crate) fn leftovers(&self) -> Vec<(&'static str, u64)> {
+        let replicas = || self.disseminators.values();
+        vec![
+            ("reservations for crossing writes", replicas().map(|one| one.crossing_writes).sum()),
+            ("fetches", replicas().map(Disseminator::fetch_count).sum()),
+        ]
+    }
+
     /// Begins to pass the writes on before a stop. Another call adds the writes of the meantime.
     pub(crate) fn leave(&mut self, now: Now) {
         for kind in [ReplicaKind::Volatile, ReplicaKind::Durable] {

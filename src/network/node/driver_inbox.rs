@@ -46,6 +46,9 @@ pub(super) enum Input {
     Request(PendingRequest),
     /// Request for the range of ids in which requests still lack their result. None if the node has peers.
     OpenRequests(oneshot::Sender<Option<std::ops::Range<RequestId>>>),
+    /// Request of the simulator for what the driver holds for unfinished work.
+    #[cfg(simulated)]
+    Leftovers(oneshot::Sender<Vec<(&'static str, u64)>>),
     /// The background task that runs the CRDT replicas has failed. Contains the error message.
     ReplicasFailed(String),
     /// The node is about to stop. The driver drops the sender once the cluster no longer needs it as leader.

@@ -330,6 +330,22 @@ impl NodeHandle {
         Some(details)
     }
 
+    /// Returns the name and amount of all that the node holds for unfinished work.
+    ///
+    /// Returns None unless the node runs as a member.
+    #[cfg(simulated)]
+    #[doc(hidden)]
+    pub async fn leftovers(&self) -> Option<Vec<(&'static str, u64)>> {
+        let (sender, response) = oneshot::channel();
+        self.inbox.send(Input::Leftovers(sender)).await.ok()?;
+        let mut leftovers = response.await.ok()?;
+        leftovers.extend(self.crdt.leftovers().await?);
+        let backups = CLIENT_BACKUPS_MAX - self.backup_permits.available_permits();
+        leftovers.push(("permits for backups", backups as u64));
+        leftovers.retain(|(_, amount)| *amount > 0);
+        Some(leftovers)
+    }
+
     /// Returns the metrics that the node has recorded since it started.
     #[must_use]
     pub fn metrics(&self) -> &Metrics {

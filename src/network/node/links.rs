@@ -132,6 +132,13 @@ struct LinkTask {
 }
 
 impl Links {
+    /// Returns the size of the frames that wait in all lanes, in bytes.
+    #[cfg(simulated)]
+    pub fn queued_bytes(&self) -> u64 {
+        let lanes = self.links.values().flat_map(|link| [&link.quick, &link.bulk]);
+        lanes.map(|lane| lane.status.queued_bytes.load(Ordering::Relaxed) as u64).sum()
+    }
+
     pub fn new(
         options: &NodeOptions,
         greeting: Greeting,

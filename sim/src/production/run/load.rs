@@ -24,9 +24,11 @@ use super::operations::{client_of, download_backup, key, keyspace, put};
 use super::{FaultKind, Run};
 use crate::heap;
 use crate::names::NodeName;
+use crate::production::disk::replayed_bytes;
 use crate::production::proxy::client_proxy_address;
+use crate::production::quiet::expect_quiet_node;
 use crate::production::runtime::spawn_in;
-use crate::promises::{TEMPORARY_ERRORS_END, Violation, check_compacted};
+use crate::promises::{MEMORY_IS_RESPECTED, TEMPORARY_ERRORS_END, Violation, check_compacted};
 
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Most sessions, connections, watches or requests that a run uses to reach a limit.
@@ -130,6 +132,28 @@ impl Run {
             bytes => Err(TEMPORARY_ERRORS_END
                 .broken(format!("each read at {} leaks about {bytes} bytes", NodeName(host)))),
         }
+    }
+
+    /// Checks that no node holds anything for the calls and faults that have ended.
+    pub(super) async fn expect_quiet_nodes(&self) -> Result<(), Violation> {
+        for host in self.expected_member_hosts() {
+            let node = self.shared.lock().host(host).node_handle.clone();
+            expect_quiet_node(host, &node.expect("all faults are repaired")).await?;
+
+            // A node may have freed most of its log, but a start reads all of it from the disk.
+            let Some(memory) = plimsoll::system::memory_bytes() else { continue };
+            let state = self.shared.lock();
+            let log =
+                replayed_bytes(state.host(host).raft_disk.copy(), state.plan.storage_options());
+            if log > memory / 24 {
+                let name = NodeName(host);
+                let details = format!(
+                    "{name} has {memory} bytes of memory, and a start would read a log of {log}"
+                );
+                return Err(MEMORY_IS_RESPECTED.broken(details));
+            }
+        }
+        Ok(())
     }
 
     async fn check_capacity(

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Run;
-use super::setup::draw_settings;
+use super::setup::{draw_memory_bytes, draw_settings};
 use crate::limits;
 use crate::names::NodeName;
 use crate::panics::{self, last_panicked_process};
+use crate::production::disk::report_room_of_disks;
 use crate::production::event_log::EventLog;
 use crate::production::hosts::HostAndDisks;
 use crate::production::report::{Report, simulate};
@@ -30,6 +31,10 @@ pub(in crate::production) fn run(
     let (mut plan, membership_rules) = draw_settings(seed);
     plan.duration_ms = schedule.duration_ms.unwrap_or(plan.duration_ms);
     let limits = [limits::RAFT, limits::REPLICAS, limits::NODE].concat();
+    if let Some(bytes) = draw_memory_bytes(seed) {
+        plimsoll::system::set_memory_bytes(bytes);
+        report_room_of_disks();
+    }
 
     // Run the simulation. We keep a handle to its shared state, so that the state survives a panic.
     let mut shared_state = None;

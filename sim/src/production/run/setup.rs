@@ -11,6 +11,9 @@ const REMOTE_CLIENTS_SEED_SALT: u64 = 0x6361_6c6c;
 /// Constant that is mixed into the simulation's seed, so that the random settings, such as the
 /// cluster size, are independent of all other choices.
 const SETTINGS_SEED_SALT: u64 = 0x6d61_6473;
+/// Constant that is mixed into the simulation's seed, so that the size of the memory is independent
+/// of all other choices.
+const MEMORY_SEED_SALT: u64 = 0x6d65_6d6f;
 
 /// Picks random settings for a simulation, and returns them as a `Plan`.
 ///
@@ -45,6 +48,15 @@ pub(super) fn draw_settings(seed: u64) -> (Plan, Option<MembershipRules>) {
         membership_rules = Some(MembershipRules::random(&mut rng));
     }
     (plan, membership_rules)
+}
+
+/// Picks the memory of the nodes in bytes, or None for no limit, as in two thirds of the runs.
+///
+/// The sizes leave room for the data of the clients, but make snapshots early and let writes wait.
+pub(super) fn draw_memory_bytes(seed: u64) -> Option<u64> {
+    let mut rng = Rng::for_purpose(seed, MEMORY_SEED_SALT);
+    let bytes = rng.pick(&[100_000, 150_000, 400_000]);
+    (rng.below(3) == 0).then_some(bytes)
 }
 
 /// Returns true if the leader replaces failed voters automatically in the simulation with this

@@ -235,6 +235,11 @@ impl Cluster {
         Ok(())
     }
 
+    pub fn handle(&self, index: u8) -> plimsoll::node::NodeHandle {
+        let (node, _) = self.machines[usize::from(index)].node.as_ref().expect("the node runs");
+        node.handle().clone()
+    }
+
     pub async fn status(&self, index: u8) -> Option<MemberStatus> {
         let (node, _) = self.machines[usize::from(index)].node.as_ref()?;
         let Phase::Member(status) = node.handle().status().await?.phase else { return None };

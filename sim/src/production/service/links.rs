@@ -59,7 +59,7 @@ pub async fn run(cluster: &mut Cluster) -> Checked {
             );
         }
     }
-    Ok(())
+    super::small_memory::run(cluster).await
 }
 
 impl Run<'_> {

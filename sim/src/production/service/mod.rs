@@ -9,6 +9,7 @@ mod lasting_faults;
 mod links;
 mod minority;
 mod rollouts;
+mod small_memory;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

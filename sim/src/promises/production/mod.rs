@@ -5,6 +5,7 @@ mod answered_in_time;
 mod applied_once;
 mod operations;
 mod programs;
+mod resources;
 mod service;
 mod waits_for_the_deadline;
 
@@ -16,6 +17,7 @@ pub(crate) use operations::{
     WRITES_NEED_NO_TIMER,
 };
 pub(crate) use programs::*;
+pub(crate) use resources::{MEMORY_IS_RESPECTED, QUIET_NODE_HOLDS_NOTHING};
 pub(crate) use service::*;
 pub(crate) use waits_for_the_deadline::check_timeout_is_not_early;
 

@@ -501,6 +501,8 @@ impl RunningMember {
                     let start = self.response_senders.keys().next().copied().unwrap_or(end);
                     _ = sender.send((self.node.members().len() == 1).then_some(start..end));
                 }
+                #[cfg(simulated)]
+                Input::Leftovers(sender) => _ = sender.send(self.leftovers()),
                 Input::HandOver(done) => self.start_handover(Some(done)),
 
                 // The node cannot run without its CRDT replicas.

@@ -45,6 +45,18 @@ impl RunningMember {
         }
     }
 
+    /// See [`NodeHandle::leftovers`](crate::network::node::NodeHandle::leftovers).
+    #[cfg(simulated)]
+    pub(super) fn leftovers(&self) -> Vec<(&'static str, u64)> {
+        let mut leftovers = self.node.leftovers();
+        leftovers.extend([
+            ("response channels", self.response_senders.len() as u64),
+            ("held requests", self.lookout.held_requests.len() as u64),
+            ("bytes in the queues of Raft's links", self.driver.links.queued_bytes()),
+        ]);
+        leftovers
+    }
+
     fn member_status(&self, now: Now) -> MemberStatus {
         let node = &self.node;
         let state_machine = node.machine();

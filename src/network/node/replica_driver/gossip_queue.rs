@@ -75,6 +75,11 @@ impl GossipReceiver {
         Some(message)
     }
 
+    #[cfg(simulated)]
+    pub fn queued_bytes(&self) -> u64 {
+        self.queued_bytes.load(Ordering::Relaxed) as u64
+    }
+
     /// Returns the number of dropped messages.
     pub fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)

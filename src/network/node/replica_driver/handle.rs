@@ -56,6 +56,8 @@ pub(super) enum Request {
     #[cfg_attr(not(feature = "store"), allow(dead_code, reason = "only an engine sends it"))]
     Leave(oneshot::Sender<()>),
     HasWritesOf(MemberId, oneshot::Sender<bool>),
+    #[cfg(simulated)]
+    Leftovers(oneshot::Sender<Vec<(&'static str, u64)>>),
 }
 
 /// Read-only copies of the CRDT replicas, from which client reads are served.
@@ -383,6 +385,14 @@ impl CrdtHandle {
         let (sender, answer) = oneshot::channel();
         _ = self.requests.send(Request::HasWritesOf(member, sender)).await;
         answer.await.unwrap_or(false)
+    }
+
+    /// Returns what the replicas hold for unfinished work, or None if they have stopped.
+    #[cfg(simulated)]
+    pub(in crate::network::node) async fn leftovers(&self) -> Option<Vec<(&'static str, u64)>> {
+        let (sender, response) = oneshot::channel();
+        self.requests.send(Request::Leftovers(sender)).await.ok()?;
+        response.await.ok()
     }
 
     /// Waits until other members have the writes so far, while the node still serves all calls.

@@ -246,6 +246,16 @@ impl ReplicaDriver {
             Request::HasWritesOf(member, sender) => {
                 _ = sender.send(self.gossip_node.has_all_writes_of(member));
             }
+            #[cfg(simulated)]
+            Request::Leftovers(sender) => {
+                let mut leftovers = self.gossip_node.leftovers();
+                leftovers.extend([
+                    ("waiting CRDT writes", self.writes.waiting_count()),
+                    ("bytes of received gossip", self.channels.gossip_messages.queued_bytes()),
+                    ("bytes in the queues of gossip's links", self.context.links.queued_bytes()),
+                ]);
+                _ = sender.send(leftovers);
+            }
         }
     }
 

@@ -82,6 +82,11 @@ impl PendingWrites {
         Self { observer, ..Self::default() }
     }
 
+    #[cfg(simulated)]
+    pub fn waiting_count(&self) -> u64 {
+        (self.blocked_writes.len() + self.waiting_for_disk.len()) as u64
+    }
+
     /// Executes a client's write on a CRDT replica, or queues it for a retry if it cannot run yet.
     pub fn execute(&mut self, write: Write, node: &mut gossip::Node, now: Now) {
         let has_caller_left = write.result_sender.is_closed();
