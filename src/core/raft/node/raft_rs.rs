@@ -88,8 +88,14 @@ impl Node {
     }
 
     /// Returns the voters. During a membership change, returns the new voters.
-    pub(super) fn current_voters(&self) -> BTreeSet<RaftId> {
+    pub(crate) fn current_voters(&self) -> BTreeSet<RaftId> {
         to_raft_ids(&self.configuration().voters)
+    }
+
+    /// Returns true if this node is among the [`Self::current_voters`].
+    #[cfg(feature = "node")]
+    pub(crate) fn is_current_voter(&self) -> bool {
+        self.configuration().voters.contains(&self.id.0)
     }
 
     pub(crate) fn is_sole_voter(&self) -> bool {

@@ -37,12 +37,22 @@ impl RunningMember {
 
     /// Publishes whether this node still waits for a vote. `is_current` follows a linearizable read.
     pub(super) fn check_vote(&mut self, is_current: bool) {
-        if !self.first_vote.is_settled {
-            let (options, now) = (&self.driver.options, self.driver.now());
-            let is_due = self.first_vote.is_due(&self.node, options, is_current, now);
-            let health = &self.driver.monitor.health;
-            health.send_if_modified(|it| std::mem::replace(&mut it.awaits_vote, is_due) != is_due);
+        if !self.first_vote.needs_check(&self.node, &self.driver.options) {
+            return;
         }
+        let is_due = {
+            let gossip = self.driver.gossip.borrow();
+            let now = self.driver.now();
+            self.first_vote.is_due(
+                &self.node,
+                &self.driver.options,
+                gossip.as_ref(),
+                is_current,
+                now,
+            )
+        };
+        let health = &self.driver.monitor.health;
+        health.send_if_modified(|it| std::mem::replace(&mut it.awaits_vote, is_due) != is_due);
     }
 
     fn propose_membership_change(&mut self, change: ProposedChange, now: Now) {

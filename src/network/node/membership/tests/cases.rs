@@ -1,7 +1,7 @@
 //! Clusters with the membership change that the leader must propose next. Each case shows one
 //! property of the rules.
 
-use super::cluster::{Cluster, FAILURE_TIMEOUT_MS, member, namesake};
+use super::cluster::{Cluster, FAILURE_TIMEOUT_MS, HEALTHY, member, namesake};
 use crate::core::raft::MemberChange::{AddLearner, Demote, Move, Promote, Remove};
 use crate::core::raft::{MemberChange, RaftId};
 
@@ -382,7 +382,19 @@ fn failure_domain_cases() -> Vec<Case> {
             vec![],
         ),
         case("metadata of a voter is unknown", three_voters_in_a().without_metadata(4), vec![]),
-        case("last change was recent", three_voters_in_a().recently_changed(), vec![]),
+        case("voter may have just stopped", three_voters_in_a().unconfirmed(4), vec![]),
+        case(
+            "voter that is back regains the vote that a standby has taken early",
+            back_after_early_vote(),
+            vec![Promote(id(3)), Demote(id(4))],
+        ),
         case("standby is ineligible", three_voters_in_a().ineligible(5), vec![]),
     ]
+}
+
+/// Returns a cluster whose only voter in domain c has lost its vote during a restart.
+fn back_after_early_vote() -> Cluster {
+    let mut cluster = Cluster::new(&["a", "b", "c"], &["a", "b"]).unreachable_for(3, 4_000);
+    cluster.apply(&cluster.next_changes());
+    cluster.change_node(3, |node| node.reachability = HEALTHY)
 }

@@ -28,8 +28,8 @@ pub struct Cluster {
     pub voters: BTreeSet<RaftId>,
     pub learners: BTreeSet<RaftId>,
     pub config: MembershipConfig,
-    /// True if the last membership change was some time ago.
-    pub is_stable: bool,
+    /// Voters that have not confirmed the last addition of a member.
+    pub unconfirmed: BTreeSet<RaftId>,
     pub leader: RaftId,
 }
 
@@ -71,7 +71,7 @@ impl Cluster {
             voters: BTreeSet::new(),
             learners: BTreeSet::new(),
             config,
-            is_stable: true,
+            unconfirmed: BTreeSet::new(),
             leader: RaftId(1),
         };
         for (number, domain) in (1..).zip(voter_domains.iter().chain(standby_domains)) {
@@ -172,9 +172,9 @@ impl Cluster {
         self
     }
 
-    /// Makes the last membership change recent.
-    pub fn recently_changed(mut self) -> Self {
-        self.is_stable = false;
+    /// Makes a voter miss the last addition of a member, as if it had only just stopped.
+    pub fn unconfirmed(mut self, number: u64) -> Self {
+        self.unconfirmed.insert(RaftId(number));
         self
     }
 
@@ -210,9 +210,8 @@ impl Cluster {
             metadata: &metadata,
             reachability,
             join_requests: join_requests.iter().collect(),
-            unconfirmed: BTreeSet::new(),
+            unconfirmed: self.unconfirmed.clone(),
             config: &self.config,
-            is_stable: self.is_stable,
         })
     }
 

@@ -1,7 +1,7 @@
 //! Cases for [`MemberMonitor`]: for how long a leader considers another member unreachable.
 
 use crate::core::raft::{MemberActivity, RaftId};
-use crate::network::node::membership::monitor::{Configuration, MemberMonitor};
+use crate::network::node::membership::monitor::MemberMonitor;
 use crate::network::node::metadata::{GossipPeer, GossipView};
 
 /// Result of the monitor after a scenario, and the expected result.
@@ -47,12 +47,7 @@ impl Observation {
         let progress = [(OTHER_MEMBER, progress)].into();
         for _ in 0..duration_ms / UPDATE_INTERVAL_MS {
             self.now_ms += UPDATE_INTERVAL_MS;
-            self.monitor.observe_members(
-                self.term,
-                Configuration::default(),
-                &progress,
-                self.now_ms,
-            );
+            self.monitor.observe_members(self.term, &progress, self.now_ms);
         }
     }
 }
