@@ -205,6 +205,19 @@ impl Links {
         }
     }
 
+    /// Opens the quick lane to an address before there is something to send, and keeps it open.
+    pub fn keep_connected(&mut self, address: &str) {
+        if let Some(link) = self.links.get_mut(address) {
+            link.last_used = Instant::now();
+            let status = &link.quick.status;
+            let is_connecting = status.queued_bytes.load(Ordering::Relaxed) > 0;
+            if is_connecting || status.is_connected.load(Ordering::Relaxed) {
+                return;
+            }
+        }
+        self.send_frame(address, Frame::Keepalive);
+    }
+
     /// Adds a frame to the queue for an address. Drops the frame if the queue is full.
     pub fn send_frame(&mut self, address: &str, frame: Frame) {
         let is_bulk = matches!(&frame, Frame::Message(envelope) if envelope.is_bulk());

@@ -32,6 +32,26 @@ impl Handover {
 }
 
 impl RunningMember {
+    /// Keeps a follower connected to the other voters, with which it talks only in an election.
+    ///
+    /// A request for a vote and its answer would otherwise each wait for a handshake. On a slow
+    /// network, the two take longer than the successor waits for its votes.
+    pub(super) fn connect_to_voters(&mut self) {
+        if self.node.role() != Role::Follower
+            || !self.node.is_current_voter()
+            || self.node.is_removed()
+        {
+            return;
+        }
+        for voter in self.node.current_voters() {
+            if voter != self.node.id()
+                && let Some(address) = self.newest_address_of(voter)
+            {
+                self.driver.links.keep_connected(&address);
+            }
+        }
+    }
+
     pub(super) fn start_handover(&mut self, done: Option<oneshot::Sender<()>>) {
         if self.node.role() != Role::Leader {
             return;

@@ -373,6 +373,7 @@ impl RunningMember {
         }
         self.node.handle_blocked_members(self.driver.links.blocked_members());
         self.driver.monitor.set_loses_long_messages(self.node.is_path_to_leader_blocked());
+        self.connect_to_voters();
         let format = self.older_processes.allowed_format(now.monotonic_ms);
         self.node.handle_known_format(self.driver.identity.id, format);
         self.node.handle_tick(now);
