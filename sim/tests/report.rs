@@ -46,6 +46,7 @@ mod with_mutants {
             ("counter wraps around", ("restarts", 1)),
             ("deadline reaches an older node", ("upgrade", 1)),
             ("format switches without the learners", ("upgrade", 16)),
+            ("idle leader expires no keys", ("ttl", 1)),
             ("increment reaches an older node", ("upgrade", 1)),
             ("increment renews the deadline", ("restarts", 1)),
             ("new leader forgets the format", ("upgrade", 3)),
@@ -133,6 +134,52 @@ mod with_mutants {
         assert!(text.contains("by timestamp, oldest first:"), "{text}");
         assert!(text.contains(" (step ") && text.contains("; known to n"), "{text}");
         assert!(!text.contains("MemberId") && !text.contains("WriteId"), "{text}");
+    }
+
+    /// Returns the headline of the first failure that the command finds, and the section "why".
+    fn headline_and_why(scenario: &str, mutant: &str) -> (String, String) {
+        let output = Command::new(env!("CARGO_BIN_EXE_plimsoll-sim"))
+            .args(["--scenario", scenario, "--mutant", mutant, "--jobs", "1"])
+            .args(["--once", "--no-shrink", "--schedules", env!("CARGO_TARGET_TMPDIR")])
+            .output()
+            .unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(output.status.code(), Some(1), "{text}");
+        let (_, why) = text.split_once("\nwhy:\n").unwrap();
+        let (why, _) = why.split_once("the check fails").unwrap();
+        (text.lines().nth(2).unwrap().to_owned(), why.to_owned())
+    }
+
+    #[test]
+    fn missing_expiry_names_the_oldest_key_with_its_deadline_and_last_change() {
+        let (headline, why) = headline_and_why("ttl", "idle leader expires no keys");
+        let key = word_after(&headline, "the oldest is ");
+        assert!(word_after(&headline, "the deadline ").parse::<f64>().is_ok(), "{headline}");
+        assert!(why.contains(&format!("[the last change of `{key}`, to ")), "{headline}\n{why}");
+    }
+
+    #[test]
+    fn missing_progress_names_what_is_stuck_and_its_last_event() {
+        for (scenario, mutant, stuck, last_event) in [
+            (
+                "bare-majority",
+                "priority blocks the election",
+                "nothing after index ",
+                "`committed`",
+            ),
+            (
+                "partitions",
+                "new member gets a snapshot that lacks it",
+                "lacks the entry",
+                "`applied`",
+            ),
+            ("crdt", "lost writes are not requested", "the oldest write that n", "change of `"),
+            ("crdt", "new replicas wait for each other forever", "has not joined", " replica`"),
+        ] {
+            let (headline, why) = headline_and_why(scenario, mutant);
+            assert!(headline.contains(stuck), "{mutant}: {headline}");
+            assert!(why.contains(last_event), "{mutant}: {why}");
+        }
     }
 
     /// Panics two simulated seconds after the start.

@@ -18,6 +18,7 @@ const FASTEST_SCENARIOS: &[(&str, &str)] = &[
     ("deadline reaches an older node", "upgrade"),
     ("format switches without the learners", "upgrade"),
     ("history is never compacted", "limits"),
+    ("idle leader expires no keys", "ttl"),
     ("increment reaches an older node", "upgrade"),
     ("increment renews the deadline", "restarts"),
     ("counter wraps around", "restarts"),

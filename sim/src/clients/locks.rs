@@ -461,7 +461,12 @@ impl Workload for LockClients {
 
     fn describe_pending(&self) -> Vec<String> {
         let attempts = self.clients.iter().filter_map(|client| client.attempt.as_ref());
-        attempts.map(|attempt| format!("holder {}: {:?}", attempt.id, attempt.holder)).collect()
+        let mut attempts = Vec::from_iter(attempts);
+        attempts.sort_by_key(|attempt| attempt.id);
+        attempts
+            .iter()
+            .map(|attempt| format!("holder {}: {:?}", attempt.id, attempt.holder))
+            .collect()
     }
 
     fn finish(&mut self) -> Result<Summary, Violation> {

@@ -392,7 +392,9 @@ impl Workload for Clients {
 
     fn describe_pending(&self) -> Vec<String> {
         let mut lines = Vec::new();
-        for operation in self.unfinished_operations() {
+        let mut operations = Vec::from_iter(self.unfinished_operations());
+        operations.sort_by_key(|operation| self.history.first_request(operation.history_index));
+        for operation in operations {
             // Reports identify an operation by its first request, even after retries.
             if let Some(request) = self.history.first_request(operation.history_index) {
                 let description = self.history.describe(request).unwrap_or_default();

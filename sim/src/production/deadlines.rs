@@ -12,6 +12,7 @@ use super::hosts::Host;
 use super::runtime::{now, now_us};
 use crate::names::NodeName;
 use crate::promises::{ANSWERED_IN_TIME, Violation, check_timeout_is_not_early, is_overdue};
+use crate::report::text::numbers_after;
 use crate::trace::Seconds;
 
 /// Start times and timeouts of all unfinished operations in the simulation.
@@ -61,12 +62,13 @@ impl Deadlines {
             let waiting_since_us = request.started_us.max(host.last_resumed_at_us);
             let waited = now().saturating_sub(Duration::from_micros(waiting_since_us));
             if is_overdue(waited, request.timeout) {
-                return Err(ANSWERED_IN_TIME.broken(format!(
+                let violation = ANSWERED_IN_TIME.broken(format!(
                     "{} received request {id} at {} and has not responded; the timeout was {:?}",
                     NodeName(request.node),
                     Seconds(request.started_us),
                     request.timeout
-                )));
+                ));
+                return Err(violation.last_event_of(request.node));
             }
         }
         for PendingCall { description, started, timeout } in self.calls.values() {
@@ -74,10 +76,23 @@ impl Deadlines {
             if is_overdue(elapsed, *timeout) {
                 let details =
                     format!("{description} has lasted {elapsed:?}; the timeout was {timeout:?}");
-                return Err(ANSWERED_IN_TIME.broken(details));
+                return Err(with_last_event_of_client(ANSWERED_IN_TIME.broken(details)));
             }
         }
         Ok(())
+    }
+
+    /// Describes the request or call that has been pending for the longest time.
+    pub fn describe_oldest(&self) -> Option<String> {
+        let requests = self.requests.iter().map(|(RequestId(id), request)| {
+            (request.started_us, format!("request {id} to {}", NodeName(request.node)))
+        });
+        let calls = self
+            .calls
+            .values()
+            .map(|call| (call.started.as_micros() as u64, call.description.clone()));
+        let (started_us, description) = requests.chain(calls).min()?;
+        Some(format!("{description}, begun at {}", Seconds(started_us)))
     }
 
     /// Starts tracking the deadline of a remote client's call.
@@ -114,5 +129,17 @@ impl Deadlines {
     /// Stops tracking all requests to a node. Call this when the node's process ends.
     pub fn remove_requests_to(&mut self, node: u8) {
         self.requests.retain(|_, request| request.node != node);
+    }
+}
+
+/// Adds the last event of the client whose call a violation describes.
+pub(super) fn with_last_event_of_client(violation: Violation) -> Violation {
+    // The two kinds of clients are numbered separately.
+    let mut kinds = ["replica client", "client"].into_iter();
+    let client =
+        kinds.find_map(|kind| Some((kind, *numbers_after(&violation.details, kind).first()?)));
+    match client {
+        Some((kind, number)) => violation.last_event_about(format_args!("{kind} {number}")),
+        None => violation,
     }
 }

@@ -2,7 +2,7 @@
 
 use plimsoll::raft::Node;
 
-use crate::names::{MemberName, NodeName};
+use crate::names::{MemberName, NodeName, host_of};
 use crate::promises::{Promise, Violation};
 
 /// Without it, a fault during the first start could block a cluster forever. Checked in
@@ -38,6 +38,7 @@ pub(crate) const RESOLVED_AFTER_HEALING: Promise = Promise {
 /// Maximum number of unfinished operations that a failure report lists.
 const LISTED_OPERATIONS_MAX: usize = 5;
 
+/// Checks that no operation is pending. The `descriptions` begin with the oldest one.
 pub(crate) fn check_operations_resolved(
     pending_count: usize,
     descriptions: &[String],
@@ -46,7 +47,11 @@ pub(crate) fn check_operations_resolved(
         return Ok(());
     }
     let mut details = format!("{pending_count} operations have no outcome");
-    for operation in descriptions.iter().take(LISTED_OPERATIONS_MAX) {
+    // The page shows the first and the last event of a request or holder in the first line.
+    if let Some(oldest) = descriptions.first() {
+        details += &format!("; the oldest is {oldest}");
+    }
+    for operation in descriptions.iter().take(LISTED_OPERATIONS_MAX).skip(1) {
         details += &format!("\n  {operation}");
     }
     Err(RESOLVED_AFTER_HEALING.broken(details))
@@ -72,12 +77,16 @@ pub(crate) fn check_matches_leader(
     if applied == leader_applied && digest == leader_digest {
         return Ok(());
     }
-    Err(CONVERGED_AFTER_HEALING.broken(format!(
+    let name = MemberName(member.id().0);
+    let mut details = format!(
         "the leader {} has applied index {leader_applied} and has the digest {leader_digest}, but \
-         {} has applied index {applied} and has the digest {digest}",
+         {name} has applied index {applied} and has the digest {digest}",
         NodeName(leader_host),
-        MemberName(member.status().id.0),
-    )))
+    );
+    if applied < leader_applied {
+        details = format!("{name} lacks the entry at index {}: {details}", applied + 1);
+    }
+    Err(CONVERGED_AFTER_HEALING.broken(details).last_event_at(host_of(member.id()), "applied"))
 }
 
 /// Without it, the node could campaign forever. Checked for each removed node that still runs, in
@@ -93,7 +102,7 @@ pub(crate) fn check_removed_node(host_index: u8, node: &Node) -> Result<(), Viol
     let status = node.status();
     if status.voters.contains(&status.id) && !status.is_removed {
         let details = format!("{} was removed, but counts itself as a voter", NodeName(host_index));
-        return Err(REMOVED_NODE_IS_NO_VOTER.broken(details));
+        return Err(REMOVED_NODE_IS_NO_VOTER.broken(details).last_event_of(host_index));
     }
     Ok(())
 }

@@ -44,6 +44,7 @@ mod temporary_errors_end;
 use std::fmt;
 use std::panic::Location;
 
+use crate::names::NodeName;
 pub use crate::old_names::Invariant;
 pub(crate) use checker::Checker;
 pub(crate) use durability::DurableState;
@@ -134,6 +135,8 @@ pub struct Violation {
 
 /// Start of a line of the details that names a witness.
 pub(crate) const WITNESS: &str = "witness: ";
+/// Start of a witness that is the last event about something: `last at n1: role` or `last: left/a0`.
+pub(crate) const LAST: &str = "last";
 
 impl Violation {
     /// Names an event on which the check has relied, by its first words, such as `n1 has synced`.
@@ -144,6 +147,28 @@ impl Violation {
     /// the steps of updates that have put and read it.
     pub(crate) fn witness(self, event: impl fmt::Display) -> Self {
         self.with_details(&format!("{WITNESS}{event}"))
+    }
+
+    /// Names the last event that concerned something that is stuck, such as a key or a watch.
+    ///
+    /// That event changes the part of a state that is called `subject`, or else has it in its text.
+    pub(crate) fn last_event_about(self, subject: impl fmt::Display) -> Self {
+        self.witness(format_args!("{LAST}: {subject}"))
+    }
+
+    /// Like [`Self::last_event_about`], but only among the events of one node.
+    pub(crate) fn last_event_at(self, node: u8, subject: impl fmt::Display) -> Self {
+        self.witness(format_args!("{LAST} at {}: {subject}", NodeName(node)))
+    }
+
+    /// Names the last event of a node that is stuck, apart from its ticks and messages.
+    pub(crate) fn last_event_of(self, node: u8) -> Self {
+        self.last_event_at(node, "")
+    }
+
+    /// Names the last election that had a winner.
+    pub(crate) fn last_election(self) -> Self {
+        self.last_event_about("becomes the leader")
     }
 
     /// Appends a line to the details of the violation. An empty line is ignored.

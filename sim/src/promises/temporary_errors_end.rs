@@ -26,7 +26,9 @@ pub(crate) fn check_idle_session(client: usize, session: &ClientSession) -> Resu
     }
     let writes = simulated::value("SESSION_REPLIES_MAX", SESSION_REPLIES_MAX);
     (0..writes).try_for_each(|_| session.begin().map(drop)).map_err(|error| {
-        TEMPORARY_ERRORS_END.broken(format!("client {client} is idle, but receives: {error}"))
+        TEMPORARY_ERRORS_END
+            .broken(format!("client {client} is idle, but receives: {error}"))
+            .last_event_about(format_args!("client {client}"))
     })
 }
 
@@ -42,7 +44,7 @@ pub(crate) fn check_idle_node(host: u8, node: &Node) -> Result<(), Violation> {
     } else {
         return Ok(());
     };
-    Err(TEMPORARY_ERRORS_END.broken(format!("{} {problem}", NodeName(host))))
+    Err(TEMPORARY_ERRORS_END.broken(format!("{} {problem}", NodeName(host))).last_event_of(host))
 }
 
 /// Checks that a compaction has removed all older snapshots, also those that a crash has left.
@@ -105,7 +107,7 @@ pub(crate) fn check_no_snapshot_is_due(
         && commands > entries_max(plan, snapshot_bytes().unwrap_or(0))
     {
         let details = format!("{} applies {commands} commands without a snapshot", NodeName(host));
-        return Err(TEMPORARY_ERRORS_END.broken(details));
+        return Err(TEMPORARY_ERRORS_END.broken(details).last_event_at(host, "snapshot"));
     }
     Ok(())
 }
@@ -122,7 +124,7 @@ pub(crate) fn check_compacted(host: u8, disk: MemDisk, plan: &Plan) -> Result<()
     if entries > entries_max || bytes > bytes_max {
         let details =
             format!("{node} keeps {bytes} bytes, and {entries} entries after its snapshot");
-        return Err(TEMPORARY_ERRORS_END.broken(details));
+        return Err(TEMPORARY_ERRORS_END.broken(details).last_event_at(host, "snapshot"));
     }
     Ok(())
 }

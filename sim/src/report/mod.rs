@@ -3,9 +3,10 @@
 //! A [`Failure`] contains the time of the violation, the events that explain it, and the state of each node.
 //! `timeline` selects the events. It finds them through the text of the violation: the report shows the
 //! events of every step, request and log index that this text names. `text` makes the text readable.
-//! `recording` makes the page of a run.
+//! `recording` makes the page of a run, on which `last_event` finds where a lack of progress began.
 
 pub(crate) mod command;
+mod last_event;
 pub(crate) mod recording;
 pub(crate) mod text;
 pub(crate) mod timeline;

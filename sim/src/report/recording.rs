@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use plimsoll::explain::{self, Bar, Contradiction, Page};
 use plimsoll::raft::{RaftId, Status};
 
+use super::last_event::LastEvent;
 use super::text::{Replacements, numbers_after};
 use super::timeline::{Event, NumbersInViolation, select_relevant_events};
 use crate::names::{MemberName, NodeName, member_names};
@@ -147,6 +148,29 @@ impl Recording {
         Page { events: self.rows, ..page }
     }
 
+    /// Like [`Self::into_page`], but the page opens only on the witnesses and the major events.
+    #[cfg(madsim)]
+    pub fn into_page_of_major_events(
+        self,
+        violation: Option<&Violation>,
+        end: SimTime,
+        readable: &Replacements,
+    ) -> Page {
+        let major = self
+            .latest(SHOWN_MAX_WITHOUT_FAILURE, |event, _| event.importance == Importance::Major);
+        let mut page = self.into_page(violation, Some(end), None, readable);
+        let guilty = (0..page.events.len()).rev().filter(|at| page.events[*at].is_guilty);
+        let others = major.into_iter().filter(|at| !page.events[*at].is_guilty);
+        let shown = Vec::from_iter(guilty.chain(others));
+        for event in &mut page.events {
+            event.rank = None;
+        }
+        for (rank, at) in shown.into_iter().enumerate() {
+            page.events[at].rank = Some(rank);
+        }
+        page
+    }
+
     /// Lists the faults, and the crashes that they cause later, such as a second one after a restart.
     fn faults(&self) -> Vec<String> {
         let (mut faults, mut last_time) = (Vec::new(), "");
@@ -174,7 +198,9 @@ impl Recording {
     ) -> Contradiction {
         let headline = violation.details.lines().next().unwrap_or_default();
         let mentioned = NumbersInViolation::in_text(&violation.details);
-        if let (None, Some(last_step)) = (end, mentioned.last_step()) {
+        // Something that is stuck stays so until the end of the run, so all events count.
+        let stuck = LastEvent::all_in(&violation.details);
+        if let (None, Some(last_step), []) = (end, mentioned.last_step(), &stuck[..]) {
             let count = self.events.partition_point(|event| event.time.step <= last_step);
             self.events.truncate(count);
             self.rows.truncate(count);
@@ -188,7 +214,11 @@ impl Recording {
             |event: &Event| event.node.is_none_or(|it| nodes.is_empty() || nodes.contains(&it));
         let guilty = match calls {
             Some(_) => self.latest(12, |it, _| it.request.is_some() && it.is_mentioned(&mentioned)),
-            None => self.witnesses(&violation.details, headline),
+            None => {
+                let mut found = self.witnesses(&violation.details, headline);
+                found.extend(self.mark_last_events(&stuck));
+                found.into_iter().collect()
+            }
         };
         let causes_of = |at: &usize| std::iter::successors(self.causes[*at], |at| self.causes[*at]);
         let last = self.latest(1, |event, _| is_involved(event));
@@ -229,7 +259,7 @@ impl Recording {
     }
 
     /// Returns the events that the check has named, in order. It guesses no others.
-    fn witnesses(&self, details: &str, headline: &str) -> Vec<usize> {
+    fn witnesses(&self, details: &str, headline: &str) -> BTreeSet<usize> {
         let named = details.lines().filter_map(|line| line.strip_prefix(WITNESS));
         let mut found = BTreeSet::from_iter(named.filter_map(|words| self.find_witness(words)));
         let first = |is_wanted: &dyn Fn(&Event) -> bool| self.events.iter().position(is_wanted);
@@ -271,7 +301,18 @@ impl Recording {
                 }));
             }
         }
-        found.into_iter().collect()
+        found
+    }
+
+    /// Finds the last event about each thing that is stuck, and says so in the text of the event.
+    fn mark_last_events(&mut self, stuck: &[LastEvent<'_>]) -> Vec<usize> {
+        // A remark must not make its event match a later subject, so the search comes first.
+        let found = stuck.iter().filter_map(|wanted| wanted.find(&self.events, &self.rows));
+        let remarks = BTreeMap::from_iter(found);
+        for (at, remark) in &remarks {
+            self.rows[*at].text += &format!(" [{remark}]");
+        }
+        remarks.into_keys().collect()
     }
 
     fn first_and_last(&self, matches: impl Fn(&Event, &explain::Event) -> bool) -> Vec<usize> {
@@ -431,6 +472,22 @@ mod tests {
         let expected = ["n1 has saved a snapshot up to index 4", "n1 is killed", "the check fails"];
         assert_eq!(bars(&violation), expected);
         assert_eq!(page(&violation).why.reasons, ["the check finds: n1 lacks a snapshot"]);
+    }
+
+    #[test]
+    fn why_shows_the_last_event_about_what_is_stuck() {
+        let last = |violation: Violation| bars(&violation).remove(0);
+        let stuck = || NO_PANIC.broken("it is stuck");
+        assert_eq!(last(stuck().last_event_of(1)), "n1 is killed [the last event of n1]");
+        assert_eq!(
+            last(stuck().last_event_about("watch 1")),
+            "n0 watch 1 of client 2 receives revision 6 [the last such event]"
+        );
+        assert_eq!(
+            last(stuck().last_event_at(1, "index 4")),
+            "n1 has saved a snapshot up to index 4 [the last such event]"
+        );
+        assert_eq!(last(stuck().last_event_at(2, "watch 1")), "the check fails");
     }
 
     #[test]

@@ -66,8 +66,16 @@ impl World {
             self.bare_majority = None;
             self.end_fault(partition);
         } else if is_late {
-            let details = format!("the majority has committed nothing for {}", Seconds(waited_us));
-            return Err(MAJORITY_SERVES.broken(details));
+            let waited = Seconds(waited_us);
+            let mut details =
+                format!("the majority has committed nothing after index {commit} for {waited}");
+            for host in self.hosts.iter().filter(|host| members >> host.index & 1 == 1) {
+                details += &format!("\n{}", host.describe(self.run.now_us));
+            }
+            return Err(MAJORITY_SERVES
+                .broken(details)
+                .last_event_about("committed")
+                .last_election());
         }
         Ok(self.bare_majority.is_some())
     }

@@ -93,7 +93,7 @@ pub trait Workload {
     /// Returns one line of text for each unfinished operation, for failure reports.
     ///
     /// A line can mention a request by its id, as in `request 17`. The report then also shows the
-    /// events of that request.
+    /// events of that request. The oldest operation comes first.
     fn describe_pending(&self) -> Vec<String> {
         Vec::new()
     }

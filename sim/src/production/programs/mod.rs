@@ -23,6 +23,7 @@ mod scenes;
 mod state;
 mod watches;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -248,7 +249,9 @@ impl Run {
                     "program {index}, a {:?}, keeps the folder, and would block all others if it were paused",
                     seat.kind
                 );
-                return Err(PROGRAMS_ARE_SERVED.broken(details));
+                return Err(PROGRAMS_ARE_SERVED
+                    .broken(details)
+                    .last_event_about(format_args!("program {index}")));
             }
             if seat.process.is_none() && seat.starts_at <= now() {
                 drop(state);
@@ -274,18 +277,26 @@ impl Run {
         F: Future<Output = plimsoll::Result<()>> + Send + 'static,
     {
         let (sender, mut results) = unbounded_channel();
-        for computer in 0..self.shared.plan.nodes as u8 {
+        let mut playing = BTreeSet::from_iter(0..self.shared.plan.nodes as u8);
+        for &computer in &playing {
             let seat = self.shared.lock().seats.iter().position(|it| it.computer == computer);
             let (program, process) = Program::new(&self.shared, seat.unwrap_or_default() as u8);
             let sender = sender.clone();
-            spawn_in(process, async move { _ = sender.send(scene(program).await) });
+            spawn_in(process, async move { _ = sender.send((computer, scene(program).await)) });
         }
-        for _ in 0..self.shared.plan.nodes {
+        while let Some(&first) = playing.first() {
             let result = timeout(60 * SECOND, results.recv()).await.ok().flatten();
             self.shared.lock().violation.take().map_or(Ok(()), Err)?;
-            let result =
-                result.ok_or_else(|| PROGRAMS_ARE_SERVED.broken("a call does not return"))?;
-            result.map_err(|error| PROGRAMS_ARE_SERVED.broken(format!("a call fails: {error}")))?;
+            let (computer, problem) = match result {
+                Some((computer, Ok(()))) => {
+                    playing.remove(&computer);
+                    continue;
+                }
+                Some((computer, Err(error))) => (computer, format!("fails: {error}")),
+                None => (first, "does not return".to_owned()),
+            };
+            let details = format!("a call on n{computer} {problem}");
+            return Err(PROGRAMS_ARE_SERVED.broken(details).last_event_of(computer));
         }
         self.end_all_programs().await;
         Ok(())

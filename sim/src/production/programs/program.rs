@@ -98,7 +98,11 @@ entries:
 
     pub fn fail(&self, violation: Violation) {
         let details = format!("program {}: {}", self.seat, violation.details);
-        self.shared.lock().check(Err(Violation { details, ..violation }));
+        let mut violation = Violation { details, ..violation };
+        if [CALLS_END.name, PROGRAMS_ARE_SERVED.name].contains(&violation.name) {
+            violation = violation.last_event_about(format_args!("program {}", self.seat));
+        }
+        self.shared.lock().check(Err(violation));
     }
 
     pub fn pick<T: Copy>(&self, choices: &[T]) -> T {

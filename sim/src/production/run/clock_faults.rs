@@ -131,6 +131,9 @@ impl Run {
             _ = sender.send(answer.map(|it| Sample { log_time: it.log_time, lag_ms, sent }));
         });
         let sample = response.await.expect("no fault ends the operator");
-        sample.map_err(|failure| LEADER_AFTER_HEALING.broken(failure.to_string()))
+        sample.map_err(|failure| {
+            let details = format!("a write that opens a session fails: {failure}");
+            LEADER_AFTER_HEALING.broken(details).last_event_about("role")
+        })
     }
 }

@@ -14,6 +14,7 @@ use plimsoll::protocol::CrdtStatus;
 
 use super::Run;
 use crate::names::{MemberName, NodeName};
+use crate::production::deadlines::with_last_event_of_client;
 use crate::production::event_log::EventKind;
 use crate::production::replica_checker::{describe_inconsistencies, has_inconsistency};
 use crate::production::runtime::now;
@@ -64,8 +65,11 @@ impl Run {
         let state = self.shared.lock();
         let pending_calls = state.replica_checker.counts.pending;
         if pending_calls > 0 {
-            let details = format!("{pending_calls} calls of replica clients have no outcome");
-            return Err(promises::OPERATION_ENDS.broken(details));
+            let mut details = format!("{pending_calls} calls of replica clients have no outcome");
+            if let Some(oldest) = state.deadlines.describe_oldest() {
+                details += &format!("; the oldest is {oldest}");
+            }
+            return Err(with_last_event_of_client(promises::OPERATION_ENDS.broken(details)));
         }
         Ok(())
     }
@@ -109,7 +113,9 @@ impl Run {
                     if now() > deadline {
                         let (kind, node) = (replica_kind.as_str(), NodeName(host_index));
                         let details = format!("the {kind} replica of {node} rejects writes");
-                        return Err(promises::AVAILABLE_AFTER_HEALING.broken(details));
+                        return Err(promises::AVAILABLE_AFTER_HEALING
+                            .broken(details)
+                            .last_event_of(host_index));
                     }
                 }
             }
@@ -124,7 +130,9 @@ impl Run {
         for host_index in self.expected_member_hosts() {
             let Some(node) = self.fetch_replicas(host_index).await else {
                 let details = format!("the replicas of {} do not respond", NodeName(host_index));
-                return Err(promises::AVAILABLE_AFTER_HEALING.broken(details));
+                return Err(promises::AVAILABLE_AFTER_HEALING
+                    .broken(details)
+                    .last_event_of(host_index));
             };
             nodes.push(node);
         }
@@ -176,7 +184,9 @@ impl NodeReplicas {
             if member != self.member() && !self.sees_as_alive(member) {
                 let name = NodeName(self.host_index);
                 let details = format!("{name} does not see {} as alive", MemberName(member.0));
-                return Err(promises::SEEN_AFTER_HEALING.broken(details));
+                return Err(promises::SEEN_AFTER_HEALING
+                    .broken(details)
+                    .last_event_of(self.host_index));
             }
         }
         Ok(())

@@ -105,7 +105,11 @@ impl Writer {
             }
             sleep(Duration::from_millis(rng.between(1, 100))).await;
         }
-        first.map(drop).ok_or_else(|| LEADER_AFTER_HEALING.broken("no update has succeeded"))
+        first.map(drop).ok_or_else(|| {
+            LEADER_AFTER_HEALING
+                .broken("no update with a deadline has succeeded")
+                .last_event_about("role")
+        })
     }
 
     /// Updates an entry with a function that takes this long, and returns its deadline.

@@ -59,7 +59,10 @@ impl Run {
             });
         });
         let (promise, result) = result.await.expect("no fault ends the operator");
-        result.map_err(|error| promise.broken(error.to_string()))?;
+        result.map_err(|error| {
+            let details = format!("a call on n{other} or on the leader n{leader} fails: {error}");
+            promise.broken(details).last_event_of(leader).last_event_of(other)
+        })?;
         if matches!(event, 0 | 2) {
             self.expect_restarts_to_lose_nothing().await?;
         }

@@ -11,11 +11,9 @@ use crate::names::{MemberName, NodeName, member_names};
 use crate::production::event_log::EventKind;
 use crate::production::hosts::Host;
 use crate::production::runtime::now;
-use crate::promises::{self, Violation};
+use crate::promises::{self, Violation, check_operations_resolved};
 use crate::world::Workload;
 
-/// Largest number of pending operations that a failure report lists.
-const REPORTED_OPERATIONS_MAX: usize = 5;
 /// Number of attempts within which the cluster must elect a leader after all faults are repaired.
 /// Each attempt is given one election timeout.
 const ELECTION_ATTEMPTS_MAX: u32 = 10;
@@ -55,9 +53,10 @@ impl Run {
         // By now all members must follow the same leader, or else the invariant is broken.
         if self.common_leader().await.is_none() {
             let leaders = self.describe_leaders().await;
-            return Err(promises::LEADER_AFTER_HEALING.broken(format!(
+            let violation = promises::LEADER_AFTER_HEALING.broken(format!(
                 "the members have no common leader {allowed_time:?} after the repair: {leaders}"
-            )));
+            ));
+            return Err(violation.last_event_about("leader").last_event_about("role"));
         }
         Ok(())
     }
@@ -109,21 +108,11 @@ impl Run {
         while self.shared.lock().clients.pending() > 0 {
             self.run_cluster_briefly().await?;
             if now() > deadline {
-                return Err(self.unresolved_operations_violation());
+                let clients = &self.shared.lock().clients;
+                return check_operations_resolved(clients.pending(), &clients.describe_pending());
             }
         }
         Ok(())
-    }
-
-    /// Builds the error that lists client operations which are still unfinished long after all
-    /// faults were repaired.
-    fn unresolved_operations_violation(&self) -> Violation {
-        let state = self.shared.lock();
-        let mut details = format!("{} operations have no outcome", state.clients.pending());
-        for operation in state.clients.describe_pending().iter().take(REPORTED_OPERATIONS_MAX) {
-            details += &format!("\n  {operation}");
-        }
-        promises::RESOLVED_AFTER_HEALING.broken(details)
     }
 
     /// Waits until all membership changes are complete, and all members have the same state.
@@ -147,9 +136,28 @@ impl Run {
             }
 
             if now() > deadline {
-                let details = self.describe_members().await;
-                return Err(promises::CONVERGED_AFTER_HEALING.broken(details));
+                return Err(self.unequal_members_violation().await);
             }
+        }
+    }
+
+    /// Names the member that is furthest behind, or else the last change of the voters.
+    async fn unequal_members_violation(&self) -> Violation {
+        let mut progress = Vec::new();
+        for host in self.expected_member_hosts() {
+            let applied = self.status(host).await.map_or(0, |status| status.raft.applied);
+            progress.push((applied, host));
+        }
+        progress.sort_unstable();
+        let members = self.describe_members().await;
+        match progress[..] {
+            [(applied, host), .., (highest, _)] if applied < highest => {
+                let name = NodeName(host);
+                let details = format!("{name} lacks the entry at index {}; {members}", applied + 1);
+                let violation = promises::CONVERGED_AFTER_HEALING.broken(details);
+                violation.last_event_of(host).last_event_at(host, "applied")
+            }
+            _ => promises::CONVERGED_AFTER_HEALING.broken(members).last_event_about("voters"),
         }
     }
 
@@ -177,8 +185,10 @@ impl Run {
                 continue;
             };
             let members = member_names(status.members.keys().map(|id| id.0));
+            let voters = member_names(status.raft.voters.iter().map(|id| id.0));
             text += &format!(
-                "\n  {name} has applied index {} and has the digest {}; its members are {members}",
+                "\n  {name} has applied index {} and has the digest {}; its members are {members}, \
+                 of which {voters} vote",
                 status.raft.applied, status.digest
             );
             text += &self.describe_outdated_addresses(&status);
@@ -229,10 +239,11 @@ impl Run {
                 Some(Version::Numbered { revision, .. }) => format!("revision {revision}"),
                 _ => "no revision".to_owned(),
             };
-            return Err(promises::WATCHES_CATCH_UP.broken(format!(
+            let violation = promises::WATCHES_CATCH_UP.broken(format!(
                 "watch {watch_id} has received {received}, and the cluster is at revision \
                  {cluster_revision}"
-            )));
+            ));
+            return Err(violation.last_event_about(format_args!("watch {watch_id}")));
         }
         Ok(())
     }

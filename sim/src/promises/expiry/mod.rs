@@ -132,6 +132,13 @@ impl ExpiryChecker {
         Ok(has_expired_entry_of_older_term)
     }
 
+    /// Returns a key that has this deadline, and the log index of its write.
+    pub fn key_with_deadline(&self, deadline: UnixMillis) -> Option<(&QualifiedKey, u64)> {
+        let mut entries = self.expiring_entries.iter();
+        let (key, entry) = entries.find(|(_, entry)| entry.deadline == deadline)?;
+        Some((key, entry.index))
+    }
+
     /// Returns how far a new leader's timestamps may lag if the clocks disagreed at its election.
     pub const fn tolerated_lag_us(&self, previous_term_lag_us: u64, now_us: u64) -> u64 {
         // The leader continues from the timestamp of the last command.

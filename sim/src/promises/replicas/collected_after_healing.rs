@@ -26,12 +26,22 @@ pub(super) fn check_has_no_tombstones(node: u8, replica: &Replica) -> Result<(),
         return Ok(());
     }
 
-    let node = NodeName(node);
+    let tombstones = replica.map().iter().filter(|entry| entry.is_tombstone());
+    let oldest = tombstones.min_by_key(|entry| entry.stamp());
+    let mut details = format!("{} has {tombstone_count} tombstones", NodeName(node));
+    if let Some(oldest) = oldest {
+        let stamp_ms = oldest.stamp().time.wall.0;
+        details += &format!("; the oldest is {:?}, stamped {stamp_ms}ms", oldest.key());
+    }
     let blocking_names = member_names(blocking_members.iter().map(|member| member.0));
     let has_or_has_not = if has_fetched_missing_data { "has" } else { "has not" };
-    Err(TOMBSTONES_DROPPED_AFTER_HEALING.broken(format!(
-        "{node} has {tombstone_count} tombstones and cannot drop tombstones because of these \
-         members: {blocking_names}. It {has_or_has_not} fetched missing data from every other \
-         member"
-    )))
+    details += &format!(
+        "\nmembers that keep it from dropping tombstones: {blocking_names}. It {has_or_has_not} \
+         fetched missing data from every other member"
+    );
+    let violation = TOMBSTONES_DROPPED_AFTER_HEALING.broken(details);
+    Err(match oldest {
+        Some(oldest) => violation.last_event_about(format_args!("{:?}", oldest.key())),
+        None => violation.last_event_of(node),
+    })
 }

@@ -25,9 +25,34 @@ impl WriteLog {
         let has_same_entries = replica.map().dump() == first_replica.map().dump();
         if !has_same_writes || !has_same_entries {
             let difference = self.describe_difference((node, replica), (first_node, first_replica));
-            return Err(REPLICAS_CONVERGE.broken(difference));
+            let Some((lacking, write)) =
+                self.oldest_missing_write((node, replica), (first_node, first_replica))
+            else {
+                return Err(REPLICAS_CONVERGE.broken(difference));
+            };
+            let oldest = self.describe_write(write.id);
+            let details = format!(
+                "the oldest write that {} lacks is {oldest}\n{difference}",
+                NodeName(lacking)
+            );
+            let violation = REPLICAS_CONVERGE.broken(details);
+            return Err(violation.last_event_at(lacking, format_args!("{:?}", write.key)));
         }
         Ok(())
+    }
+
+    /// Returns the oldest write that only one of two replicas has, and the node that lacks it.
+    fn oldest_missing_write(
+        &self,
+        (node_a, replica_a): (u8, &Replica),
+        (node_b, replica_b): (u8, &Replica),
+    ) -> Option<(u8, &Write)> {
+        let missing = self.writes.values().filter_map(|write| {
+            let is_on_a = replica_a.received_writes().contains(write.id);
+            let is_on_b = replica_b.received_writes().contains(write.id);
+            (is_on_a != is_on_b).then_some((if is_on_a { node_b } else { node_a }, write))
+        });
+        missing.min_by_key(|(_, write)| write.time.step)
     }
 
     pub(super) fn check_newest_write_won(

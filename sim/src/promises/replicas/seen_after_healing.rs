@@ -5,9 +5,10 @@
 
 use plimsoll::crdt::MemberList;
 use plimsoll::gossip::Node;
+use plimsoll::raft::RaftId;
 
 use super::{Promise, Violation};
-use crate::names::{MemberName, NodeName};
+use crate::names::{MemberName, NodeName, host_of};
 
 pub(crate) const SEEN_AFTER_HEALING: Promise = Promise {
     name: "seen after healing",
@@ -24,11 +25,10 @@ pub(crate) fn check_sees_members(
     for member in list.members.iter().filter(|member| **member != node.me().id) {
         let is_alive = node.peers().any(|status| status.is_up && status.peer.id == *member);
         if !is_alive {
-            return Err(SEEN_AFTER_HEALING.broken(format!(
-                "{} does not see {} as alive",
-                NodeName(host_index),
-                MemberName(member.0)
-            )));
+            let name = NodeName(host_index);
+            let details = format!("{name} does not see {} as alive", MemberName(member.0));
+            let violation = SEEN_AFTER_HEALING.broken(details);
+            return Err(violation.last_event_at(host_index, NodeName(host_of(RaftId(member.0)))));
         }
     }
     Ok(())

@@ -17,7 +17,7 @@ pub(crate) const AVAILABLE_AFTER_HEALING: Promise = Promise {
 pub(super) fn check_has_joined(node: u8, replica: &Replica) -> Result<(), Violation> {
     if !replica.status().has_joined {
         let details = format!("the replica of {} has not joined", NodeName(node));
-        return Err(AVAILABLE_AFTER_HEALING.broken(details));
+        return Err(AVAILABLE_AFTER_HEALING.broken(details).last_event_of(node));
     }
     Ok(())
 }

@@ -399,8 +399,14 @@ impl RaftPart<'_> {
             return Ok(());
         }
         let waiting = self.hosts.iter().filter(|host| host.is_waiting_for_cluster());
-        let names: Vec<_> = waiting.map(|host| NodeName(host.index).to_string()).collect();
-        Err(FOUNDED_AFTER_HEALING.broken(format!("no cluster has started on {}", names.join(", "))))
+        let waiting = Vec::from_iter(waiting);
+        let names: Vec<_> = waiting.iter().map(|host| NodeName(host.index).to_string()).collect();
+        let mut details = format!("no cluster has started on {}", names.join(", "));
+        for host in &waiting {
+            details += &format!("\n{}", host.describe(self.run.now_us));
+        }
+        let violation = FOUNDED_AFTER_HEALING.broken(details);
+        Err(waiting.iter().fold(violation, |violation, host| violation.last_event_of(host.index)))
     }
 
     pub(super) fn trace_saved_cluster(

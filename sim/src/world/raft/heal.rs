@@ -63,7 +63,11 @@ impl RaftPart<'_> {
         self.hosts.leader().ok_or_else(|| {
             let repaired_at_us = self.run.faults_end_us();
             let waited = Seconds(self.run.now_us - repaired_at_us);
-            LEADER_AFTER_HEALING.broken(format!("no node is the leader {waited} after the repair"))
+            let mut details = format!("no node is the leader {waited} after the repair");
+            for host in self.hosts.iter().filter(|host| host.raft.should_be_member) {
+                details += &format!("\n{}", host.describe(self.run.now_us));
+            }
+            LEADER_AFTER_HEALING.broken(details).last_election().last_event_about("role")
         })
     }
 
@@ -110,7 +114,9 @@ impl RaftPart<'_> {
         if let Some((index, _)) = self.raft.latecomer {
             if !self.is_voter(index) {
                 let details = format!("{} cannot join the quiet cluster", NodeName(index));
-                return Err(CONVERGED_AFTER_HEALING.broken(details));
+                let details = format!("{details}\n{}", self.hosts[index].describe(self.run.now_us));
+                let violation = CONVERGED_AFTER_HEALING.broken(details).last_event_of(index);
+                return Err(violation.last_event_at(index, "applied"));
             }
         } else if let Some(index) =
             self.hosts.indexes().find(|it| *it != leader && self.tolerates_disk_loss_of(*it))
@@ -140,18 +146,32 @@ impl RaftPart<'_> {
         leader: HostIndex,
         node: &Node,
     ) -> Result<(), Violation> {
-        let unexpired = node.machine().expiring_len();
-        if unexpired == 0 || self.raft.clock_errors.may_have_delayed_expiry() {
+        let machine = node.machine();
+        let Some(deadline) = machine.next_deadline() else { return Ok(()) };
+        if self.raft.clock_errors.may_have_delayed_expiry() {
             return Ok(());
         }
-        let details = format!("{unexpired} entries have not expired on {}", NodeName(leader));
-        Err(CONVERGED_AFTER_HEALING.broken(details))
+        let count = machine.expiring_len();
+        let summary = format!("{count} entries have not expired on {}", NodeName(leader));
+        // An entry expires when log time passes its deadline, so the two show which step is missing.
+        let times =
+            format!("the deadline {}ms; log time is {}ms", deadline.0, machine.log_time().0);
+        let violation = match self.raft.checker.expiry.key_with_deadline(deadline) {
+            Some((key, index)) => CONVERGED_AFTER_HEALING
+                .broken(format!(
+                    "{summary}; the oldest is {key:?}, written at index {index} with {times}"
+                ))
+                .last_event_at(leader, format_args!("{key:?}")),
+            None => CONVERGED_AFTER_HEALING
+                .broken(format!("{summary}; no key should still have the oldest, {times}")),
+        };
+        Err(violation.last_event_at(leader, "applied"))
     }
 
     fn check_all_members_are_up(&self) -> Result<(), Violation> {
         let down = self.hosts.iter().find(|host| host.raft.should_be_member && !host.is_up());
         let Some(host) = down else { return Ok(()) };
         let details = format!("{} should be a member, but is down", NodeName(host.index));
-        Err(CONVERGED_AFTER_HEALING.broken(details))
+        Err(CONVERGED_AFTER_HEALING.broken(details).last_event_of(host.index))
     }
 }

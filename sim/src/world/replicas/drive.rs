@@ -110,7 +110,8 @@ impl ReplicaPart<'_> {
         {
             let node = NodeName(host_index);
             return Err(TEMPORARY_ERRORS_END
-                .broken(format!("{node} waits for its idle disk to save {work}")));
+                .broken(format!("{node} waits for its idle disk to save {work}"))
+                .last_event_of(host_index));
         }
         Ok(())
     }

@@ -114,7 +114,13 @@ impl ReplicaPart<'_> {
         for kind in REPLICA_KINDS {
             let has_joined = node.replica(kind).is_some_and(Replica::has_joined);
             if !has_joined {
-                return Err(recovery_violation(host.describe(self.run.now_us)));
+                let replica = format!("{} replica", kind.as_str());
+                let state = host.describe(self.run.now_us);
+                let details =
+                    format!("the {replica} of {} has not joined\n{state}", NodeName(host_index));
+                return Err(AVAILABLE_AFTER_HEALING
+                    .broken(details)
+                    .last_event_at(host_index, replica));
             }
         }
         Ok(())
@@ -133,7 +139,7 @@ impl ReplicaPart<'_> {
     fn require_running_member(&self, host_index: u8) -> Result<&Node, Violation> {
         let host = &self.hosts[host_index];
         let node = host.replicas.node.as_ref();
-        node.ok_or_else(|| recovery_violation(host.describe(self.run.now_us)))
+        node.ok_or_else(|| recovery_violation(host_index, host.describe(self.run.now_us)))
     }
 
     fn check_accepts_write(&mut self, host_index: u8, kind: ReplicaKind) -> Result<(), Violation> {
@@ -141,7 +147,7 @@ impl ReplicaPart<'_> {
         let kind_name = kind.as_str();
         if self.hosts[host_index].replica(kind).is_none() {
             let details = format!("{node_name} has no {kind_name} replica");
-            return Err(recovery_violation(details));
+            return Err(recovery_violation(host_index, details));
         }
 
         let key = self.replicas.clients.keys(kind)[0].clone();
@@ -157,9 +163,12 @@ impl ReplicaPart<'_> {
             WriteDecision::Rejected(ReplicaRejection::Tombstones) if has_tiny_tombstone_limit => {
                 Ok(())
             }
-            WriteDecision::Rejected(reason) => Err(recovery_violation(format!(
-                "the {kind_name} replica of {node_name} rejects a write: {reason:?}"
-            ))),
+            WriteDecision::Rejected(reason) => {
+                let details =
+                    format!("the {kind_name} replica of {node_name} rejects a write: {reason:?}");
+                let replica = format!("{kind_name} replica");
+                Err(recovery_violation(host_index, details).last_event_at(host_index, replica))
+            }
         }
     }
 
@@ -184,12 +193,13 @@ impl ReplicaPart<'_> {
     }
 
     fn check_no_pending_operations(&self) -> Result<(), Violation> {
-        let count = self.replicas.clients.pending.len();
-        if count == 0 {
-            return Ok(());
-        }
+        let pending = &self.replicas.clients.pending;
+        let Some(oldest) = pending.keys().next() else { return Ok(()) };
+        let count = pending.len();
         let descriptions = self.replicas.clients.describe_pending();
-        Err(OPERATION_ENDS.broken(format!("{count} operations have no outcome{descriptions}")))
+        Err(OPERATION_ENDS.broken(format!(
+            "{count} operations have no outcome; the oldest is request {oldest}{descriptions}"
+        )))
     }
 
     /// Checks that the replicas of the given kind hold the same entries on all members.
@@ -197,7 +207,8 @@ impl ReplicaPart<'_> {
         let mut replicas = Vec::new();
         for host_index in &self.replicas.member_hosts {
             let Some(replica) = self.hosts[*host_index].replica(kind) else {
-                return Err(recovery_violation("a replica is missing"));
+                let details = format!("{} has no {} replica", NodeName(*host_index), kind.as_str());
+                return Err(recovery_violation(*host_index, details));
             };
             replicas.push((*host_index, replica));
         }
@@ -220,6 +231,6 @@ impl ReplicaPart<'_> {
 
 /// Returns the violation for a member that still can't serve clients after all faults have ended.
 #[track_caller]
-fn recovery_violation(details: impl Into<String>) -> Violation {
-    AVAILABLE_AFTER_HEALING.broken(details)
+fn recovery_violation(host_index: u8, details: String) -> Violation {
+    AVAILABLE_AFTER_HEALING.broken(details).last_event_of(host_index)
 }

@@ -56,13 +56,22 @@ impl Run {
         let deadline = now() + Duration::from_millis(CRDT_STOP_MS_MAX) + PATIENCE;
         let is_stopping =
             |host: &Host| host.process_state == ProcessState::Up && host.close_sender.is_none();
-        while self.shared.lock().hosts.iter().any(is_stopping) {
+        loop {
+            let stopping = self
+                .shared
+                .lock()
+                .hosts
+                .iter()
+                .find(|host| is_stopping(host))
+                .map(|host| host.index);
+            let Some(host) = stopping else { return Ok(()) };
             if now() > deadline {
-                return Err(STOP_PASSES_WRITES_ON.broken("a stop does not end"));
+                let violation = STOP_PASSES_WRITES_ON
+                    .broken(format!("the stop of {} does not end", NodeName(host)));
+                return Err(violation.last_event_at(host, "is asked to stop").last_event_of(host));
             }
             self.run_cluster_briefly().await?;
         }
-        Ok(())
     }
 
     pub(super) async fn expect_restarts_to_lose_nothing(&mut self) -> Result<(), Violation> {
@@ -157,7 +166,10 @@ impl Run {
         while !self.replicas_of(host).is_some_and(|replicas| replicas.is_ready()) {
             if now() > deadline {
                 let details = format!("{} is not ready after {PATIENCE:?}", NodeName(host));
-                return Err(READY_WITHOUT_A_SOURCE.broken(details));
+                return Err(READY_WITHOUT_A_SOURCE
+                    .broken(details)
+                    .last_event_at(host, "starts")
+                    .last_event_of(host));
             }
             self.run_cluster_briefly().await?;
         }
