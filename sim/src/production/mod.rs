@@ -81,6 +81,9 @@ pub(crate) fn run(schedule: &Schedule, trace_filter: Option<crate::trace::Filter
 /// Like [`run()`], but returns the page of the run.
 pub(crate) fn draw(schedule: &Schedule) -> plimsoll::explain::Page {
     let report = run_scenario(schedule, EventLog::recorded());
+    if !schedule.scenario.has_random_faults() {
+        return report.page.unwrap_or_default();
+    }
     let fired: u64 = report.fault_counts.values().sum();
     let scheduled = report.schedule.faults.map_or(0, |faults| faults.len() as u64);
     // A fault does nothing if its target is down or too many others are in effect.

@@ -20,6 +20,7 @@ use plimsoll::store::{CrdtStore, RaftStore, StoreHandle};
 use plimsoll::value::Value;
 use tokio::sync::oneshot;
 
+use super::history::{self, History, NEW_VOTERS};
 use crate::production::disk::HostDisk;
 use crate::production::event_log::{EventKind, EventLog};
 use crate::production::hosts::{CLUSTER_EPOCH, Host, HostRole, secret};
@@ -34,7 +35,9 @@ use crate::rng::Rng;
 /// Longest round trip that the default settings support.
 pub const ROUND_TRIP_MS_MAX: u64 = 300;
 pub const MBIT: u64 = 1_000_000;
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Size from which a write can hold up other messages, so that a report shows it.
+const LARGE_BYTES_MIN: u64 = 100_000;
+pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub type Checked<T = ()> = Result<T, Violation>;
 
@@ -43,6 +46,7 @@ pub struct Journal(pub Arc<Mutex<Records>>);
 
 pub struct Records {
     pub event_log: EventLog,
+    pub history: History,
     pub calls: u64,
     /// First violation that a task in the background has found.
     pub violation: Option<Violation>,
@@ -159,6 +163,7 @@ impl Cluster {
         Handle::current().restart(host.process);
         let node = run_in(host.process, ClusterNode::open_on(disks, options, random)).await;
         let node = node.expect("a node with healthy disks starts");
+        spawn_in(host.process, history::follow(self.journal.clone(), index, node.handle().clone()));
         let readiness = Readiness::new(node.handle().clone());
         self.machines[usize::from(index)].node = Some((Arc::new(node), readiness));
     }
@@ -227,7 +232,9 @@ impl Cluster {
         while let Err(why) = self.readiness(index).await {
             if now() > deadline {
                 let details = format!("n{index} is not ready after {time_limit:?}: {why}");
-                return Err(NODES_BECOME_READY.broken(details));
+                let details = format!("{details}\n{}", self.describe(index).await);
+                let violation = NODES_BECOME_READY.broken(details).last_event_of(index);
+                return Err(violation.last_event_at(index, "applied").last_event_about(NEW_VOTERS));
             }
             self.pause().await?;
         }
@@ -243,7 +250,16 @@ impl Cluster {
     pub async fn status(&self, index: u8) -> Option<MemberStatus> {
         let (node, _) = self.machines[usize::from(index)].node.as_ref()?;
         let Phase::Member(status) = node.handle().status().await?.phase else { return None };
+        self.journal.lock().record_status(index, &status);
         Some(*status)
+    }
+
+    /// Describes the node on a machine, for a report.
+    pub async fn describe(&self, index: u8) -> String {
+        match self.status(index).await {
+            Some(status) => format!("n{index} {}", self.journal.lock().history.describe(&status)),
+            None => format!("n{index} belongs to no cluster"),
+        }
     }
 
     /// Waits for a leader, and returns its machine and its status.
@@ -259,7 +275,11 @@ impl Cluster {
             }
             self.pause().await?;
         }
-        Err(CLIENTS_ARE_SERVED.broken(format!("the nodes {:?} elect no leader", self.running())))
+        let mut details = format!("the nodes {:?} elect no leader", self.running());
+        for index in self.running() {
+            details += &format!("\n{}", self.describe(index).await);
+        }
+        Err(CLIENTS_ARE_SERVED.broken(details).last_election())
     }
 
     /// Returns a new client with the addresses of these machines.
@@ -322,11 +342,17 @@ impl Caller {
         let mut records = self.journal.lock();
         records.calls += 1;
         records.event_log.add_client_event(EventKind::Normal, format_args!("{text}"));
-        result.map_err(|_| CLIENTS_ARE_SERVED.broken(text))
+        result.map_err(|_| {
+            let details = format!("{text}\nthe call began at {:.3} s", start.as_secs_f64());
+            CLIENTS_ARE_SERVED.broken(details).last_event_of(self.machines[0]).last_election()
+        })
     }
 
     pub async fn set(&self, store: &StoreHandle, key: &str, bytes: u64) -> Checked {
         let what = format!("writes {bytes} bytes to {key} of {}", store.id());
+        if bytes >= LARGE_BYTES_MIN {
+            self.journal.note(None, &format!("{} starts a call that {what}", self.name));
+        }
         let (store, key, value) = (store.clone(), key.to_owned(), "x".repeat(bytes as usize));
         self.call(what, async move { store.set(&key, Value::from(value), None).await }).await
     }

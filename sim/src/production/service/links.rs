@@ -54,9 +54,9 @@ pub async fn run(cluster: &mut Cluster) -> Checked {
         run.play_episode().await?;
         let (before, after) = (before.raft.term, run.cluster.leader().await?.1.raft.term);
         if after != before {
-            return Err(
-                SLOW_IS_NOT_LOST.broken(format!("the term has grown from {before} to {after}"))
-            );
+            return Err(SLOW_IS_NOT_LOST
+                .broken(format!("the term has grown from {before} to {after}"))
+                .last_election());
         }
     }
     super::small_memory::run(cluster).await
@@ -235,7 +235,11 @@ impl Run<'_> {
         for key in keys {
             while !reader.has(&reader.crdt, key).await? {
                 if now() > deadline {
-                    return Err(SLOW_IS_NOT_LOST.broken(format!("{key} does not reach n{thin}")));
+                    let violation =
+                        SLOW_IS_NOT_LOST.broken(format!("{key} does not reach n{thin}"));
+                    return Err(violation
+                        .last_event_about(format_args!("bytes to {key}"))
+                        .last_event_of(thin));
                 }
                 // A late message must not look like a wrong clock.
                 reader.set(&reader.crdt, "small", 10).await?;

@@ -1,10 +1,13 @@
 //! Scenarios in which a majority stays healthy, so that calls have no excuse to fail.
 //!
 //! The nodes have their default limits, and in `links` their default timeouts. That scenario
-//! slows the network down, and `rollouts` restarts and replaces the nodes. Both use a `cluster`.
-//! Both end with a `minority` that suffers `lasting_faults`.
+//! slows the network down, and `rollouts` restarts and replaces the nodes. Both use a `cluster`,
+//! whose `history` their reports show. Both end with a `minority` that suffers `lasting_faults`.
+//! `catch_up` checks the members that a majority could hide, and `small_memory` is a part of `links`.
 
+mod catch_up;
 mod cluster;
+mod history;
 mod lasting_faults;
 mod links;
 mod minority;
@@ -14,22 +17,23 @@ mod small_memory;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::event_log::EventLog;
+use super::event_log::{EventKind, EventLog};
 use super::faults::Scenario;
 use super::report::{Report, simulate};
 use super::schedule::Schedule;
 use crate::faults::Rates;
 use crate::panics;
-use crate::report::text::Replacements;
 use crate::world::Summary;
 use cluster::{Cluster, Journal, Records};
+use history::History;
 
 pub(super) fn run(schedule: &Schedule, event_log: EventLog) -> Report {
     let Schedule { scenario, seed, .. } = *schedule;
     let mut plan = crate::scenario::Scenario::custom("service", "", Rates::none()).plan(seed, None);
     (plan.link_us_min, plan.link_us_max) = (20, 200);
 
-    let journal = Journal(Arc::new(Mutex::new(Records { event_log, calls: 0, violation: None })));
+    let records = Records { event_log, history: History::default(), calls: 0, violation: None };
+    let journal = Journal(Arc::new(Mutex::new(records)));
     let (result, finish) = simulate(seed, &plan, &[], async {
         let mut cluster = Cluster::new(seed, journal.clone());
         let mut result = match scenario {
@@ -39,17 +43,16 @@ pub(super) fn run(schedule: &Schedule, event_log: EventLog) -> Report {
         if result.is_ok() {
             result = minority::run(&mut cluster).await;
         }
-        journal.note(None, "end of the run");
+        journal.lock().event_log.add(None, EventKind::Routine, format_args!("end of the run"));
         result
     });
     let result = result.unwrap_or_else(|panic| Err(panics::violation(&*panic, None)));
 
-    let Records { event_log, calls, violation } = &mut *journal.lock();
+    let Records { event_log, history, calls, violation } = &mut *journal.lock();
     let result = violation.take().map_or(result, Err);
     let end = event_log.last_time();
-    let page = event_log.recording.take().map(|recording| {
-        recording.into_page(result.as_ref().err(), Some(end), None, &Replacements::default())
-    });
+    let recording = event_log.recording.take();
+    let page = recording.map(|recording| history.page(recording, result.as_ref().err(), end));
     finish(Report {
         schedule: schedule.clone(),
         page,

@@ -1,9 +1,13 @@
 //! The scenario `rollouts`: an operator acts as an orchestrator does.
 //!
 //! The operator starts all nodes together, often more than `bootstrap_expect`. Each rollout then
-//! restarts or replaces one node after the other, as soon as the previous one is ready.
+//! restarts or replaces one node after the other, as soon as the previous one is ready. `checks` has
+//! what must hold between the steps.
 
-use std::collections::BTreeSet;
+mod checks;
+mod settings;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,13 +16,17 @@ use madsim::time::sleep;
 use plimsoll::entry::ListQuery;
 use plimsoll::raft::{MemberChange, RaftId};
 
-use super::cluster::{Checked, Cluster, MBIT, ROUND_TRIP_MS_MAX};
+use super::catch_up::expect_members_to_catch_up;
+use super::cluster::{Checked, Cluster, MBIT};
+use super::history::NEW_VOTERS;
 use crate::production::proxy::Link;
 use crate::production::runtime::now;
 use crate::promises::{NODES_BECOME_READY, ROLLOUT_LOSES_NOTHING};
+use checks::OrderlyStop;
+use settings::{SHORT_FAILURE_TIMEOUT_MS, Settings};
 
 const START_TIME: Duration = Duration::from_secs(50);
-const SHORT_FAILURE_TIMEOUT_MS: u64 = 10_000;
+const ZONES: [char; 3] = ['a', 'b', 'c'];
 
 #[derive(Clone, Copy, Debug)]
 enum Rollout {
@@ -31,31 +39,28 @@ enum Rollout {
 
 struct Run<'a> {
     cluster: &'a mut Cluster,
-    round_trip_ms: u64,
+    settings: Settings,
+    /// Zone of each machine. Empty if the run has no zones.
+    zones: BTreeMap<u8, char>,
+    /// The last stop, if it was orderly.
+    orderly_stop: Option<OrderlyStop>,
     /// Keys of the acknowledged writes to the Raft store.
     raft_keys: Arc<Mutex<Vec<String>>>,
     crdt_keys: Vec<String>,
 }
 
 pub async fn run(cluster: &mut Cluster) -> Checked {
-    let (count, expected) = cluster.rng.pick(&[(3, 3), (3, 3), (3, 2), (4, 3), (5, 3), (5, 3)]);
-    let voters_max = cluster.rng.pick(&[3, 5]);
-    let is_impatient = cluster.rng.chance(400_000);
-    // With a long election timeout, the leader notices a stop later than gossip does.
-    let election_ticks = cluster.rng.pick(&[10, 10, 40]);
-    cluster.configure = Box::new(move |options| {
-        options.raft.election_ticks = election_ticks;
-        (options.bootstrap_expect, options.voters_max) = (expected, voters_max);
-        // Stopped members keep their places until the end of a rollout.
-        options.standbys_max = 2 * count;
-        if is_impatient {
-            options.failure_timeout_ms = SHORT_FAILURE_TIMEOUT_MS;
-        }
-    });
-    cluster.journal.note(None, &format!("bootstrap_expect is {expected}, max_voters {voters_max}"));
-    let round_trip_ms = cluster.rng.pick(&[1, 1, 40, ROUND_TRIP_MS_MAX]);
-    let mut run = Run { cluster, round_trip_ms, raft_keys: Arc::default(), crdt_keys: Vec::new() };
-    run.start_together(count).await?;
+    let settings = Settings::draw(&mut cluster.rng);
+    cluster.journal.note_plan(&settings.to_string());
+    let mut run = Run {
+        cluster,
+        settings,
+        zones: BTreeMap::new(),
+        orderly_stop: None,
+        raft_keys: Arc::default(),
+        crdt_keys: Vec::new(),
+    };
+    run.start_together().await?;
 
     for _ in 0..run.cluster.rng.between(1, 2) {
         use Rollout::*;
@@ -66,34 +71,69 @@ pub async fn run(cluster: &mut Cluster) -> Checked {
             NewMachinesAfterEachStop,
             NewMachinesBeforeEachStop,
         ]);
-        run.cluster.journal.note(None, &format!("the rollout {rollout:?} begins"));
+        run.cluster.journal.note_plan(&format!("the rollout {rollout:?} begins"));
         for old in run.cluster.running() {
-            run.replace(old, rollout).await?;
+            // No other node can take the place of a sole voter.
+            let is_sole_voter = settings.sole_voter() == Some(old);
+            run.replace(old, if is_sole_voter { Restart } else { rollout }).await?;
         }
         run.remove_stopped_members().await?;
+        run.expect_spread_votes().await?;
+        expect_members_to_catch_up(run.cluster, &run.cluster.running()).await?;
+        run.expect_no_election_since_orderly_stop()?;
     }
-    if is_impatient && count == 3 {
+    if settings.has_zones
+        && settings.node_count > settings.voters_max
+        && settings.sole_voter().is_none()
+    {
+        run.cut_off_each_zone().await?;
+    }
+    if settings.is_impatient && settings.node_count == 3 && settings.sole_voter().is_none() {
         run.swap_outages().await?;
     }
     run.expect_all_writes().await
 }
 
 impl Run<'_> {
-    fn add_machine(&mut self) -> u8 {
-        let round_trip_ms = self.cluster.rng.between(self.round_trip_ms / 2, self.round_trip_ms);
-        self.cluster.add_machine(round_trip_ms, 100 * MBIT)
+    /// Adds a machine. It mostly stands in the `usual_zone`.
+    fn add_machine(&mut self, usual_zone: Option<char>) -> u8 {
+        let rng = &mut self.cluster.rng;
+        let round_trip_ms =
+            rng.between(self.settings.round_trip_ms / 2, self.settings.round_trip_ms);
+        let zone =
+            usual_zone.map(|usual| if rng.chance(200_000) { rng.pick(&ZONES) } else { usual });
+        let machine = self.cluster.add_machine(round_trip_ms, 100 * MBIT);
+        if let Some(zone) = zone {
+            self.cluster.journal.note(Some(machine), &format!("stands in zone {zone}"));
+            self.zones.insert(machine, zone);
+        }
+        machine
+    }
+
+    async fn start(&mut self, machine: u8) {
+        let settings = self.settings;
+        let zone = self.zones.get(&machine).copied();
+        self.cluster.configure = Box::new(move |options| {
+            settings.apply(machine, options);
+            options.failure_domain = zone.map(String::from);
+        });
+        self.cluster.start(machine).await;
     }
 
     /// Starts the nodes while only some can reach each other, as when their names appear one by one.
-    async fn start_together(&mut self, count: usize) -> Checked {
-        let nodes = Vec::from_iter((0..count).map(|_| self.add_machine()));
+    async fn start_together(&mut self) -> Checked {
+        let mut nodes = Vec::new();
+        for zone in ZONES.into_iter().cycle().take(self.settings.node_count) {
+            nodes.push(self.add_machine(self.settings.has_zones.then_some(zone)));
+        }
         let cluster = &mut *self.cluster;
         let links = nodes.iter().flat_map(|&from| (0..from).map(move |to| Link { from, to }));
         let blocked = links.filter(|_| cluster.rng.chance(300_000));
         cluster.proxy.set_blocked_links(blocked.flat_map(|it| [it, it.reversed()]).collect());
         for node in &nodes {
-            cluster.start(*node).await;
+            self.start(*node).await;
         }
+        let cluster = &mut *self.cluster;
         sleep(Duration::from_millis(cluster.rng.below(2_500))).await;
         cluster.proxy.end_faults();
 
@@ -103,7 +143,7 @@ impl Run<'_> {
             clusters.extend(cluster.status(node).await.map(|it| it.cluster));
         }
         match clusters.len() {
-            1 => Ok(()),
+            1 => self.expect_spread_votes().await,
             count => Err(NODES_BECOME_READY.broken(format!("the nodes form {count} clusters"))),
         }
     }
@@ -124,9 +164,13 @@ impl Run<'_> {
         let is_new_first = matches!(rollout, Rollout::NewMachinesBeforeEachStop);
         if !is_new_first {
             self.stop(old).await?;
+            // A slow start gives the leader the time to pass the vote on to a standby.
+            if self.cluster.rng.chance(300_000) {
+                sleep(Duration::from_millis(self.cluster.rng.between(2_000, 12_000))).await;
+            }
         }
         let keeps_machine = matches!(rollout, Rollout::Restart | Rollout::EmptyDisks);
-        let new = if keeps_machine { old } else { self.add_machine() };
+        let new = if keeps_machine { old } else { self.add_machine(self.zones.get(&old).copied()) };
         match rollout {
             Rollout::EmptyDisks => self.cluster.empty_disks(old),
             Rollout::NewMachinesWithOldNames => {
@@ -135,8 +179,9 @@ impl Run<'_> {
             }
             _ => {}
         }
-        self.cluster.start(new).await;
+        self.start(new).await;
         self.cluster.until_ready(new, START_TIME).await?;
+        self.expect_spread_votes().await?;
         if is_new_first {
             self.stop(old).await?;
         }
@@ -154,6 +199,7 @@ impl Run<'_> {
 
     /// Stops a node, and checks that a majority of the voters still runs.
     async fn stop(&mut self, node: u8) -> Checked {
+        self.expect_no_election_since_orderly_stop()?;
         let is_orderly = self.cluster.rng.chance(600_000);
         if is_orderly && self.cluster.rng.chance(500_000) {
             let (caller, key) =
@@ -166,16 +212,26 @@ impl Run<'_> {
             statuses.extend(self.cluster.status(node).await);
         }
         let status = statuses.iter().max_by_key(|it| it.raft.applied).expect("a node is ready");
+        let asked_at = now();
+        let election = self.cluster.journal.lock().history.election;
         self.cluster.stop(node, is_orderly).await;
+        // A cluster can't help waiting for its sole voter.
+        if self.settings.sole_voter() == Some(node) {
+            return Ok(());
+        }
 
         let running = self.running_ids().await;
         for voters in [&status.raft.voters, &status.raft.outgoing] {
             let count = voters.intersection(&running).count();
             if !voters.is_empty() && count <= voters.len() / 2 {
-                let names = Vec::from_iter(voters.iter().map(|id| &status.members[id].name));
-                let details = format!("without n{node}, only {count} of the voters {names:?} run");
-                return Err(ROLLOUT_LOSES_NOTHING.broken(details));
+                let names = self.cluster.journal.lock().history.names(voters, status);
+                let details = format!("without n{node}, only {count} of the voters {names} run");
+                let violation = ROLLOUT_LOSES_NOTHING.broken(details).last_event_of(node);
+                return Err(violation.last_event_about(NEW_VOTERS));
             }
+        }
+        if is_orderly {
+            self.expect_handover(node, asked_at, election.expect("a node was ready")).await?;
         }
         Ok(())
     }
@@ -191,10 +247,11 @@ impl Run<'_> {
                 return Ok(());
             };
             let caller = self.cluster.caller(&[leader]);
+            let name = self.cluster.journal.lock().history.names(&[stopped].into(), &status);
+            self.cluster.journal.note(None, &format!("the operator removes {name}"));
             let (client, removal) = (caller.client.clone(), vec![MemberChange::Remove(stopped)]);
             let call = async move { client.change(removal, START_TIME).await };
-            let result =
-                caller.call(format!("removes {}", status.members[&stopped].name), call).await;
+            let result = caller.call(format!("removes {name}"), call).await;
             if now() > deadline {
                 result?;
             }
@@ -202,13 +259,37 @@ impl Run<'_> {
         }
     }
 
+    /// Cuts off each node that is alone in its zone, until a standby has taken its vote.
+    async fn cut_off_each_zone(&mut self) -> Checked {
+        self.cluster.journal.note_plan("each zone with a single node is cut off for a while");
+        let nodes = self.cluster.running();
+        for &node in &nodes {
+            let others = Vec::from_iter(nodes.iter().copied().filter(|other| *other != node));
+            if others.iter().any(|other| self.zones[other] == self.zones[&node]) {
+                continue;
+            }
+            self.cluster.journal.note(Some(node), "is cut off from the other nodes");
+            let links = others.iter().map(|other| Link { from: node, to: *other });
+            let both_ways = links.flat_map(|link| [link, link.reversed()]);
+            self.cluster.proxy.set_blocked_links(both_ways.collect());
+            sleep(Duration::from_secs(20)).await;
+
+            self.cluster.journal.note(Some(node), "is connected again");
+            self.cluster.proxy.end_faults();
+            self.cluster.until_ready(node, START_TIME).await?;
+            self.expect_spread_votes().await?;
+        }
+        expect_members_to_catch_up(self.cluster, &nodes).await
+    }
+
     /// Keeps one of three nodes down beyond `failure_timeout`, and brings it back when another fails.
     async fn swap_outages(&mut self) -> Checked {
         let nodes = self.cluster.running();
+        self.cluster.journal.note_plan("one node returns late, just when another one fails");
         self.cluster.stop(nodes[0], false).await;
         sleep(Duration::from_millis(3 * SHORT_FAILURE_TIMEOUT_MS)).await;
         self.cluster.stop(nodes[1], false).await;
-        self.cluster.start(nodes[0]).await;
+        self.start(nodes[0]).await;
         self.cluster.until_ready(nodes[0], START_TIME).await
     }
 

@@ -18,6 +18,22 @@ pub(crate) const NODES_BECOME_READY: Promise = Promise {
     sentence: "nodes that can talk form one cluster, and each becomes ready",
 };
 
+pub(crate) const MEMBERS_CATCH_UP: Promise = Promise {
+    name: "members catch up",
+    sentence: "every reachable member catches up and serves a read, whether it votes or not",
+};
+
+pub(crate) const ORDERLY_STOP_COSTS_NO_TIMEOUT: Promise = Promise {
+    name: "an orderly stop costs no timeout",
+    sentence: "a leader that is asked to stop has a successor within one election timeout, and the \
+               stop of another node causes no election",
+};
+
+pub(crate) const VOTES_ARE_SPREAD: Promise = Promise {
+    name: "votes are spread",
+    sentence: "while all nodes are ready, the voters cover as many zones as they can",
+};
+
 pub(crate) const ROLLOUT_LOSES_NOTHING: Promise = Promise {
     name: "a rollout loses nothing",
     sentence: "an operator who stops a node when the previous one is ready loses no acknowledged write and \
