@@ -120,3 +120,17 @@ fn gossip_cases() -> Vec<MonitorCase> {
         }),
     ]
 }
+
+#[test]
+fn member_that_responds_but_gets_no_entries_is_not_caught_up() {
+    for (confirmed_index, is_caught_up) in [(7, false), (8, true)] {
+        let mut observation = Observation::new();
+        for _ in 0..10 {
+            observation.observe(UPDATE_INTERVAL_MS, true);
+            let confirmed = [(OTHER_MEMBER, confirmed_index)].into();
+            observation.monitor.observe_log(8, confirmed, observation.now_ms);
+        }
+        let reachability = observation.monitor.reachability(None, observation.now_ms);
+        assert_eq!(reachability[&OTHER_MEMBER].is_caught_up, is_caught_up);
+    }
+}
