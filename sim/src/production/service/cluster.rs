@@ -224,7 +224,7 @@ impl Cluster {
             Ok(None) => "has stopped",
             Err(_) => "does not report its status in time",
         };
-        Err(STATUS_ANSWERS.broken(format!("n{index} {problem}")))
+        Err(STATUS_ANSWERS.broken(format!("n{index} {problem}")).last_event_of(index))
     }
 
     pub async fn until_ready(&self, index: u8, time_limit: Duration) -> Checked {

@@ -26,6 +26,21 @@ pub enum Fault {
     ConnectionsStall,
 }
 
+impl Fault {
+    const fn description(self) -> &'static str {
+        match self {
+            Self::Ends => "ends for good",
+            Self::Freezes => "stands still for good",
+            Self::PausesOften => "pauses again and again",
+            Self::DiskHangs => "has disks that hang for good",
+            Self::DiskIsSlow => "has slow disks for good",
+            Self::IsCutOff => "loses all packets on some links for good",
+            Self::LosesLongPackets => "loses long packets on some links for good",
+            Self::ConnectionsStall => "loses single connections again and again",
+        }
+    }
+}
+
 /// The faults to choose from. Those that a node can hardly notice occur more often.
 const FAULTS: [Fault; 12] = [
     Fault::Ends,
@@ -88,6 +103,8 @@ impl Victim {
             .iter()
             .map(|link| format!("{} to {}", name(link.from), name(link.to)));
         let links = Vec::from_iter(names).join(", ");
+        let description = self.fault.description();
+        cluster.journal.note(Some(self.node), &format!("fault: n{} {description}", self.node));
         match self.fault {
             Fault::Ends => cluster.stop(self.node, false).await,
             Fault::Freezes => cluster.set_paused(self.node, true),

@@ -14,11 +14,12 @@ use std::time::Duration;
 use madsim::task::spawn_local;
 use madsim::time::sleep;
 
+use super::catch_up::expect_members_to_catch_up;
 use super::cluster::{Caller, Checked, Cluster};
 use super::lasting_faults::{Fault, Victim};
 use crate::production::proxy::OPERATOR;
 use crate::production::runtime::now;
-use crate::promises::{CLIENTS_ARE_SERVED, NODES_BECOME_READY, READY_MEANS_SERVING};
+use crate::promises::{MEMBERS_CATCH_UP, READY_MEANS_SERVING};
 use crate::rng::Rng;
 
 /// Size of a value that needs full packets.
@@ -46,7 +47,7 @@ pub async fn run(cluster: &mut Cluster) -> Checked {
     let mut healthy = cluster.running();
     healthy.retain(|node| victims.iter().all(|victim| victim.node != *node));
     let time_limit = Duration::from_secs(10) + 20 * cluster.election_timeout;
-    cluster.journal.note(None, &format!("only the nodes {healthy:?} stay healthy"));
+    cluster.journal.note_plan(&format!("only the nodes {healthy:?} stay healthy"));
     let mut run = Run { cluster, healthy, victims, witnesses: Vec::new(), time_limit };
 
     let is_over = Rc::new(Cell::new(false));
@@ -68,7 +69,7 @@ pub async fn run(cluster: &mut Cluster) -> Checked {
     for client in clients {
         client.await.expect("the task is not aborted");
     }
-    run.expect_members_to_catch_up().await
+    run.expect_reachable_members_to_serve().await
 }
 
 /// Chooses as many voters as the cluster can spare, and some learners.
@@ -177,38 +178,46 @@ impl Run<'_> {
             if seconds > self.time_limit.as_secs() {
                 let details =
                     format!("n{node} has been ready for {seconds} s, and failed its client");
-                return Err(READY_MEANS_SERVING.broken(details));
+                return Err(READY_MEANS_SERVING
+                    .broken(details)
+                    .last_event_of(*node)
+                    .last_election());
             }
         }
         Ok(())
     }
 
     /// Checks that each member with a working machine and working links gets both kinds of writes.
-    async fn expect_members_to_catch_up(&mut self) -> Checked {
-        // A leader that paused last may still have to be replaced.
+    async fn expect_reachable_members_to_serve(&mut self) -> Checked {
+        // A leader that has paused last may still have to be replaced.
         sleep(self.time_limit / 3).await;
         self.cluster.pause().await?;
         let (leader, _) = self.cluster.leader().await?;
-        let source = self.healthy[0];
-        let writer = self.cluster.caller(&[source]);
-        let crdt_key = "last of the minority";
-        writer.set(&writer.crdt, crdt_key, LONG_BYTES).await?;
-
-        let working = self.victims.iter().filter(|victim| victim.has_working_machine());
-        let members = working.map(|victim| victim.node).chain(self.healthy.iter().copied());
         let is_separated =
             |one, other| self.victims.iter().any(|victim| victim.separates(one, other));
+        let working = self.victims.iter().filter(|victim| victim.has_working_machine());
+        let mut members = self.healthy.clone();
+        members.extend(working.map(|victim| victim.node));
+        members.retain(|node| !is_separated(*node, OPERATOR));
+
+        let mut near_leader = members.clone();
+        near_leader.retain(|node| !is_separated(*node, leader));
+        for &node in &near_leader {
+            self.cluster.until_ready(node, self.time_limit).await?;
+        }
+        expect_members_to_catch_up(self.cluster, &near_leader).await?;
+
+        let source = self.healthy[0];
+        let writer = self.cluster.caller(&[source]);
+        let key = "last of the minority";
+        writer.set(&writer.crdt, key, LONG_BYTES).await?;
         let deadline = now() + 2 * self.time_limit;
-        for node in members.filter(|node| !is_separated(*node, OPERATOR)) {
+        for node in members.into_iter().filter(|node| !is_separated(*node, source)) {
             let reader = self.cluster.caller(&[node]);
-            if !is_separated(node, leader) {
-                self.cluster.until_ready(node, self.time_limit).await?;
-                reader.has(&reader.raft, "any").await?;
-            }
-            while !is_separated(node, source) && !reader.has(&reader.crdt, crdt_key).await? {
+            while !reader.has(&reader.crdt, key).await? {
                 if now() > deadline {
-                    let details = format!("n{node} does not get a CRDT write of n{source}");
-                    return Err(NODES_BECOME_READY.broken(details));
+                    let details = format!("n{node} lacks the CRDT key {key:?} of n{source}");
+                    return Err(MEMBERS_CATCH_UP.broken(details).last_event_of(node));
                 }
                 sleep(PROBE_INTERVAL).await;
             }
@@ -250,13 +259,14 @@ impl PersistentClient {
             } else {
                 caller.has(store, &key).await.map(drop)
             };
-            let Err(failure) = result else { return Ok(()) };
+            let Err(mut failure) = result else { return Ok(()) };
             let waited = now() - start;
             if waited > self.time_limit {
                 let seconds = waited.as_secs();
-                let details =
-                    format!("each attempt has failed for {seconds} s; {}", failure.details);
-                return Err(CLIENTS_ARE_SERVED.broken(details));
+                failure
+                    .details
+                    .insert_str(0, &format!("each attempt has failed for {seconds} s; "));
+                return Err(failure);
             }
             sleep(Duration::from_millis(500)).await;
         }
