@@ -2,7 +2,7 @@
 //!
 //! Heartbeats prove little: a member still hears its leader while its disk hangs, or while its own
 //! messages get lost. So the driver measures three things:
-//! 1. How long each disk has been busy with its current operation.
+//! 1. How long each disk has been busy with its current operation, and whether the last ones were slow.
 //! 2. How long ago the member applied an entry or completed a linearizable read.
 //! 3. Whether its reads succeed. A member without recent reads starts one itself, a *probe*.
 //!
@@ -24,10 +24,18 @@ use crate::network::protocol::{MET_ANOTHER_CLUSTER, MemberStatus};
 
 /// Time without a linearizable read after which a member starts a probe.
 const PROBE_AFTER_MS: u64 = 1_000;
+/// Time from which an operation of a disk is slow, in milliseconds.
+///
+/// A durable CRDT write can wait for six operations: its timestamp limit, its record, and two others
+/// before each. A call has 5 s.
+const SLOW_OPERATION_MS: u64 = 1_000;
+/// Number of slow operations in a row from which the disk of the replicas is too slow.
+const SLOW_OPERATIONS_MAX: u64 = 3;
 
 /// Problems of a running node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Health {
+    /// True if a disk hangs, or is too slow for CRDT writes.
     pub is_disk_stalled: bool,
     /// True if the node can't confirm that it has the changes of the other members.
     pub is_behind: bool,
@@ -78,36 +86,91 @@ impl Health {
     }
 }
 
-/// Age of the running operation of one disk in milliseconds, or 0 while the disk is idle.
+/// Measures the operations of one disk.
 #[derive(Clone, Default)]
-pub(super) struct DiskTimer(Arc<AtomicU64>);
+pub(super) struct DiskTimer(Arc<DiskTimes>);
+
+#[derive(Default)]
+struct DiskTimes {
+    /// Age of the running operation in milliseconds, or 0 while the disk is idle.
+    age_ms: AtomicU64,
+    /// Number of slow operations since the last fast one.
+    slow_in_a_row: AtomicU64,
+}
 
 /// Operation of a disk, which lasts until this value is dropped.
 pub(super) struct DiskOperation(DiskTimer);
 
 impl DiskTimer {
     pub fn start(&self) -> DiskOperation {
-        self.0.store(1, Ordering::Relaxed);
+        self.0.age_ms.store(1, Ordering::Relaxed);
         DiskOperation(self.clone())
     }
 
     /// Lets time pass for a running operation, and returns its age before that.
     fn advance(&self, ms: u64) -> u64 {
         let advance = |age_ms| (age_ms > 0).then_some(age_ms + ms);
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance).unwrap_or(0)
+        self.0.age_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance).unwrap_or(0)
     }
 }
 
 impl Drop for DiskOperation {
     fn drop(&mut self) {
-        self.0.0.store(0, Ordering::Relaxed);
+        let DiskTimes { age_ms, slow_in_a_row } = &*self.0.0;
+        if age_ms.swap(0, Ordering::Relaxed) > SLOW_OPERATION_MS {
+            slow_in_a_row.fetch_add(1, Ordering::Relaxed);
+        } else {
+            slow_in_a_row.store(0, Ordering::Relaxed);
+        }
     }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DiskContent {
+    RaftLog,
+    Replicas,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DiskState {
+    Works,
+    /// The operations end, but a write needs several of them, and would time out.
+    IsTooSlow,
+    Hangs,
 }
 
 struct WatchedDisk {
     location: String,
+    content: DiskContent,
     timer: DiskTimer,
-    is_stalled: bool,
+    idle_ms: u64,
+    state: DiskState,
+}
+
+impl WatchedDisk {
+    /// Lets one tick pass, and returns the new state of the disk.
+    fn tick(&mut self, tick_ms: u64, has_other_members: bool) -> DiskState {
+        let age_ms = self.timer.advance(tick_ms);
+        if exceeds!(age_ms, NODE_STALL_MS_MAX) {
+            self.idle_ms = 0;
+            return DiskState::Hangs;
+        }
+
+        // A node that refuses writes may give its disk no chance to show that it has recovered.
+        let slow_in_a_row = &self.timer.0.slow_in_a_row;
+        self.idle_ms = if age_ms == 0 { self.idle_ms + tick_ms } else { 0 };
+        if self.idle_ms > NODE_STALL_MS_MAX {
+            slow_in_a_row.store(0, Ordering::Relaxed);
+        }
+
+        // A Raft write needs one sync, which is slow even on a good disk if the batch is large.
+        // And the clients of a sole member have no other node to go to.
+        let may_refuse = self.content == DiskContent::Replicas && has_other_members;
+        if may_refuse && slow_in_a_row.load(Ordering::Relaxed) >= SLOW_OPERATIONS_MAX {
+            return DiskState::IsTooSlow;
+        }
+        DiskState::Works
+    }
 }
 
 /// Publishes and logs the [`Health`] of a node.
@@ -120,18 +183,27 @@ pub(super) struct HealthMonitor {
 }
 
 impl HealthMonitor {
-    /// Returns the timer for the operations of a disk. `content` names a disk without a location.
-    pub fn watch_disk(&mut self, disk: &impl Disk, content: &str) -> DiskTimer {
-        let location = disk.location().unwrap_or_else(|| content.to_owned());
+    /// Returns the timer for the operations of a disk.
+    pub fn watch_disk(&mut self, disk: &impl Disk, content: DiskContent) -> DiskTimer {
+        let name = match content {
+            DiskContent::RaftLog => "Raft log",
+            DiskContent::Replicas => "CRDT replicas",
+        };
         let timer = DiskTimer::default();
-        self.disks.push(WatchedDisk { location, timer: timer.clone(), is_stalled: false });
+        self.disks.push(WatchedDisk {
+            location: disk.location().unwrap_or_else(|| name.to_owned()),
+            content,
+            timer: timer.clone(),
+            idle_ms: 0,
+            state: DiskState::Works,
+        });
         timer
     }
 
     /// Fails if the node refuses new writes because the disk with this timer hangs.
     pub fn check_disk(&self, timer: &DiskTimer) -> Result<(), Failure> {
         let disk = self.disks.iter().find(|disk| Arc::ptr_eq(&disk.timer.0, &timer.0));
-        if disk.is_some_and(|disk| disk.is_stalled) {
+        if disk.is_some_and(|disk| disk.state != DiskState::Works) {
             return self.health.borrow().check_disks();
         }
         Ok(())
@@ -169,17 +241,22 @@ impl HealthMonitor {
         }
     }
 
-    /// Lets one tick pass. Returns true if a disk has just become stalled.
+    /// Lets one tick pass. Returns true if a disk has just begun to hang.
     pub fn tick(&mut self, options: &NodeOptions, has_other_members: bool) -> bool {
         let (node, tick_ms) = (&options.name, options.raft.tick_ms);
-        for WatchedDisk { location: disk, timer, is_stalled } in &mut self.disks {
-            let was_stalled = *is_stalled;
-            *is_stalled = exceeds!(timer.advance(tick_ms), NODE_STALL_MS_MAX);
-            if *is_stalled && !was_stalled {
-                warn!(target: DISK, node, disk, "the disk does not respond");
-            } else if was_stalled && !*is_stalled {
-                info!(target: DISK, node, disk, "the disk responds again");
+        let mut has_begun_to_hang = false;
+        for watched in &mut self.disks {
+            let state = watched.tick(tick_ms, has_other_members);
+            if std::mem::replace(&mut watched.state, state) == state {
+                continue;
             }
+            let disk = &watched.location;
+            match state {
+                DiskState::Works => info!(target: DISK, node, disk, "the disk responds again"),
+                DiskState::IsTooSlow => warn!(target: DISK, node, disk, "the disk is too slow"),
+                DiskState::Hangs => warn!(target: DISK, node, disk, "the disk does not respond"),
+            }
+            has_begun_to_hang |= state == DiskState::Hangs;
         }
 
         self.ms_without_progress =
@@ -189,7 +266,7 @@ impl HealthMonitor {
         let limit_ms = NODE_STALL_MS_MAX.max(PROBE_AFTER_MS + 4 * options.raft.election_ms());
         let before = *self.health.borrow();
         let health = Health {
-            is_disk_stalled: self.disks.iter().any(|disk| disk.is_stalled),
+            is_disk_stalled: self.disks.iter().any(|disk| disk.state != DiskState::Works),
             is_behind: self.ms_without_progress > limit_ms,
             // The last probe is outdated if a read has succeeded since, or none is needed.
             has_failed_probe: before.has_failed_probe && self.ms_without_read > tick_ms,
@@ -201,6 +278,56 @@ impl HealthMonitor {
         if health.is_behind && !before.is_behind {
             warn!(target: RAFT, node, "does not keep up with the cluster");
         }
-        health.is_disk_stalled && !before.is_disk_stalled
+        has_begun_to_hang
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TICK_MS: u64 = 100;
+
+    fn idle_disk(content: DiskContent) -> WatchedDisk {
+        let timer = DiskTimer::default();
+        WatchedDisk { location: String::new(), content, timer, idle_ms: 0, state: DiskState::Works }
+    }
+
+    /// Runs operations of these durations, and returns the state at the next tick.
+    fn state_after(disk: &mut WatchedDisk, durations_ms: &[u64], has_peers: bool) -> DiskState {
+        for duration_ms in durations_ms {
+            let _operation = disk.timer.start();
+            for _ in 0..duration_ms / TICK_MS {
+                disk.tick(TICK_MS, has_peers);
+            }
+        }
+        disk.tick(TICK_MS, has_peers)
+    }
+
+    #[test]
+    fn disk_of_the_replicas_is_too_slow_until_one_operation_is_fast() {
+        let mut disk = idle_disk(DiskContent::Replicas);
+        assert_eq!(
+            state_after(&mut disk, &[1_500, 1_500, 0, 4_000, 1_500], true),
+            DiskState::Works
+        );
+        assert_eq!(state_after(&mut disk, &[1_500], true), DiskState::IsTooSlow);
+        assert_eq!(state_after(&mut disk, &[900], true), DiskState::Works);
+    }
+
+    #[test]
+    fn idle_disk_gets_another_chance() {
+        let mut disk = idle_disk(DiskContent::Replicas);
+        assert_eq!(state_after(&mut disk, &[1_500; 3], true), DiskState::IsTooSlow);
+        let states = Vec::from_iter((0..50).map(|_| disk.tick(TICK_MS, true)));
+        assert_eq!(states[48..], [DiskState::IsTooSlow, DiskState::Works]);
+    }
+
+    #[test]
+    fn slow_disk_of_the_log_or_of_a_sole_member_still_works() {
+        let mut of_log = idle_disk(DiskContent::RaftLog);
+        assert_eq!(state_after(&mut of_log, &[1_500; 9], true), DiskState::Works);
+        let mut of_sole_member = idle_disk(DiskContent::Replicas);
+        assert_eq!(state_after(&mut of_sole_member, &[1_500; 9], false), DiskState::Works);
     }
 }

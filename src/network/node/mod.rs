@@ -104,7 +104,7 @@ pub use frames::assert_frame_round_trips;
 pub use handle::{NodeHandle, PublishedState};
 #[cfg(feature = "store")]
 pub(crate) use health::Health;
-use health::HealthMonitor;
+use health::{DiskContent, HealthMonitor};
 use links::Links;
 use listen::Acceptor;
 #[cfg(feature = "grpc")]
@@ -232,7 +232,7 @@ impl ClusterNode {
     ) -> Result<Self> {
         let metadata = PublishedMetadata::from_options(&options)?.encode();
         let mut monitor = HealthMonitor::default();
-        let disk_timer = monitor.watch_disk(&raft, "Raft log");
+        let disk_timer = monitor.watch_disk(&raft, DiskContent::RaftLog);
         let (storage, recovered, identity) = open_storage(raft, options.storage, random.id).await?;
         let mut disk = None;
         if let Some(crdt) = crdt {

@@ -16,7 +16,7 @@ pub enum Fault {
     PausesOften,
     /// No operation of the disks ever ends.
     DiskHangs,
-    /// The disks are very slow, but never so slow that the node counts them as stalled.
+    /// Each operation of the disks takes up to several seconds.
     DiskIsSlow,
     /// Some links of the node carry nothing.
     IsCutOff,
@@ -104,13 +104,14 @@ impl Victim {
             .map(|link| format!("{} to {}", name(link.from), name(link.to)));
         let links = Vec::from_iter(names).join(", ");
         let description = self.fault.description();
-        cluster.journal.note(Some(self.node), &format!("fault: n{} {description}", self.node));
+        cluster.journal.note(None, &format!("fault: n{} {description}", self.node));
         match self.fault {
             Fault::Ends => cluster.stop(self.node, false).await,
             Fault::Freezes => cluster.set_paused(self.node, true),
             Fault::DiskHangs => cluster.set_disk_delay(self.node, FOR_EVER),
             Fault::DiskIsSlow => {
-                let delay = Duration::from_millis(cluster.rng.between(300, 2_000));
+                let longest_ms = cluster.rng.pick(&[2_000, 6_000]);
+                let delay = Duration::from_millis(cluster.rng.between(300, longest_ms));
                 cluster.set_disk_delay(self.node, delay);
             }
             Fault::IsCutOff | Fault::LosesLongPackets => {

@@ -61,7 +61,7 @@ use task::ReplicaDriver;
 
 use super::driver_inbox::{self, StatusQueue, status_channel};
 use super::format::FormatPhase;
-use super::health::{Health, HealthMonitor};
+use super::health::{DiskContent, Health, HealthMonitor};
 use super::links::Links;
 use super::metadata::GossipView;
 use super::options::NodeOptions;
@@ -187,7 +187,7 @@ pub(super) async fn open_disk<D: SharedDisk + Send + 'static>(
     options: &NodeOptions,
     identity: &Identity,
 ) -> Result<ReplicaDisk> {
-    let timer = monitor.watch_disk(&disk, "CRDT replicas");
+    let timer = monitor.watch_disk(&disk, DiskContent::Replicas);
 
     // Read the saved state on a blocking thread.
     let storage_options = options.storage;
