@@ -41,21 +41,31 @@ impl Fault {
     }
 }
 
-/// The faults to choose from. Those that a node can hardly notice occur more often.
-const FAULTS: [Fault; 12] = [
-    Fault::Ends,
-    Fault::Freezes,
-    Fault::PausesOften,
-    Fault::DiskHangs,
-    Fault::DiskHangs,
-    Fault::DiskIsSlow,
-    Fault::IsCutOff,
-    Fault::LosesLongPackets,
-    Fault::LosesLongPackets,
-    Fault::LosesLongPackets,
-    Fault::ConnectionsStall,
-    Fault::ConnectionsStall,
+/// Direction in which the links of a node are broken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    Outward,
+    Inward,
+    Both,
+}
+
+/// The faults to choose from. Only faults of links use the direction.
+pub const CASES: [(Fault, Direction); 10] = [
+    (Fault::LosesLongPackets, Direction::Outward),
+    (Fault::DiskHangs, Direction::Both),
+    (Fault::ConnectionsStall, Direction::Both),
+    (Fault::LosesLongPackets, Direction::Inward),
+    (Fault::DiskIsSlow, Direction::Both),
+    (Fault::IsCutOff, Direction::Outward),
+    (Fault::LosesLongPackets, Direction::Both),
+    (Fault::PausesOften, Direction::Both),
+    (Fault::IsCutOff, Direction::Inward),
+    (Fault::Freezes, Direction::Both),
 ];
+
+/// Faults that other scenarios know well, and that only further victims get.
+pub const PLAIN_CASES: [(Fault, Direction); 2] =
+    [(Fault::Ends, Direction::Both), (Fault::IsCutOff, Direction::Both)];
 
 /// Longer than any run.
 const FOR_EVER: Duration = Duration::from_secs(86_400);
@@ -69,9 +79,8 @@ pub struct Victim {
 }
 
 impl Victim {
-    /// Chooses the fault of a node, without beginning it.
-    pub fn draw(cluster: &mut Cluster, node: u8) -> Self {
-        let fault = cluster.rng.pick(&FAULTS);
+    /// Chooses the details of a node's fault, without beginning it.
+    pub fn draw(cluster: &mut Cluster, node: u8, fault: Fault, direction: Direction) -> Self {
         let mut victim = Self { node, fault, broken_links: BTreeSet::new() };
         if !matches!(fault, Fault::IsCutOff | Fault::LosesLongPackets) {
             return victim;
@@ -86,8 +95,8 @@ impl Victim {
         if cluster.rng.percent(25) {
             peers.push(OPERATOR);
         }
-        let (is_outward, is_inward) =
-            cluster.rng.pick(&[(true, true), (true, false), (false, true)]);
+        let is_outward = direction != Direction::Inward;
+        let is_inward = direction != Direction::Outward;
         for peer in peers {
             let outward = Link { from: node, to: peer };
             victim.broken_links.extend(is_outward.then_some(outward));

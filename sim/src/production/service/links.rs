@@ -75,7 +75,7 @@ impl Run<'_> {
             3 => self.import(follower).await?,
             4 => self.lose_connections_on_a_thin_wire(follower).await?,
             5 => self.write_over_thin_wires().await?,
-            6 => self.write_to_slow_disks().await?,
+            6 => self.write_to_slow_disks(follower).await?,
             _ => self.cut_the_first_node_off(follower).await?,
         }
 
@@ -192,7 +192,7 @@ impl Run<'_> {
     }
 
     /// Writes without a pause while each disk needs more than half an election timeout for a sync.
-    async fn write_to_slow_disks(&mut self) -> Checked {
+    async fn write_to_slow_disks(&mut self, follower: u8) -> Checked {
         for &node in &self.nodes {
             self.cluster.set_disk_delay(node, Duration::from_millis(600));
         }
@@ -203,6 +203,14 @@ impl Run<'_> {
         for &node in &self.nodes {
             self.cluster.set_disk_delay(node, Duration::ZERO);
         }
+
+        // A CRDT write needs a saved timestamp limit, which must not have passed when it is saved.
+        let caller = self.cluster.caller(&[follower]);
+        caller.has(&caller.volatile, "small").await?;
+        sleep(Duration::from_secs(3)).await;
+        self.cluster.set_disk_delay(follower, Duration::from_millis(1_100));
+        caller.set(&caller.volatile, "small", 10).await?;
+        self.cluster.set_disk_delay(follower, Duration::ZERO);
         Ok(())
     }
 

@@ -1,6 +1,6 @@
 //! The last phase of a run: a majority of the voters stays healthy, and the rest breaks for good.
 //!
-//! 1. Each victim gets a lasting fault. The leader is often among them.
+//! 1. Each victim gets a lasting fault. In every other run, the leader is among them.
 //! 2. Clients make random calls. A call may fail while the cluster notices a fault, so a client
 //!    repeats it, and must succeed within a time limit.
 //! 3. Meanwhile, an orchestrator probes each node. A *witness*, a client that knows only that node,
@@ -16,7 +16,7 @@ use madsim::time::sleep;
 
 use super::catch_up::expect_members_to_catch_up;
 use super::cluster::{Caller, Checked, Cluster};
-use super::lasting_faults::{Fault, Victim};
+use super::lasting_faults::{CASES, Fault, PLAIN_CASES, Victim};
 use crate::production::proxy::OPERATOR;
 use crate::production::runtime::now;
 use crate::promises::{MEMBERS_CATCH_UP, READY_MEANS_SERVING};
@@ -42,8 +42,8 @@ struct Witness {
     truthful_at: Rc<Cell<Duration>>,
 }
 
-pub async fn run(cluster: &mut Cluster) -> Checked {
-    let victims = choose_victims(cluster).await?;
+pub async fn run(cluster: &mut Cluster, seed: u64) -> Checked {
+    let victims = choose_victims(cluster, seed).await?;
     let mut healthy = cluster.running();
     healthy.retain(|node| victims.iter().all(|victim| victim.node != *node));
     let time_limit = Duration::from_secs(10) + 20 * cluster.election_timeout;
@@ -73,7 +73,7 @@ pub async fn run(cluster: &mut Cluster) -> Checked {
 }
 
 /// Chooses as many voters as the cluster can spare, and some learners.
-async fn choose_victims(cluster: &mut Cluster) -> Checked<Vec<Victim>> {
+async fn choose_victims(cluster: &mut Cluster, seed: u64) -> Checked<Vec<Victim>> {
     let (leader, voters) = loop {
         let (leader, status) = cluster.leader().await?;
         if status.raft.outgoing.is_empty() {
@@ -82,24 +82,37 @@ async fn choose_victims(cluster: &mut Cluster) -> Checked<Vec<Victim>> {
         cluster.pause().await?;
     };
     let mut running_voters = Vec::new();
-    let mut nodes = Vec::new();
+    let mut learners = Vec::new();
     for node in cluster.running() {
         let status = cluster.status(node).await;
         if status.is_some_and(|status| voters.contains(&status.raft.id)) {
             running_voters.push(node);
         } else if cluster.rng.percent(40) {
-            nodes.push(node);
+            learners.push(node);
         }
     }
 
+    // The seeds take turns, so that any 20 in a row give each case to a leader and to a follower.
+    let first_case = CASES[(seed / 2) as usize % CASES.len()];
+    let mut nodes = Vec::new();
     let majority = voters.len() / 2 + 1;
     while running_voters.len() > majority {
-        let prefers_leader = running_voters.contains(&leader) && cluster.rng.percent(50);
-        let node = if prefers_leader { leader } else { cluster.rng.pick(&running_voters) };
+        let mut followers = running_voters.clone();
+        followers.retain(|voter| *voter != leader);
+        let is_leader_due = nodes.is_empty() && seed.is_multiple_of(2);
+        let node = if is_leader_due { leader } else { cluster.rng.pick(&followers) };
         running_voters.retain(|voter| *voter != node);
         nodes.push(node);
     }
-    Ok(nodes.into_iter().map(|node| Victim::draw(cluster, node)).collect())
+
+    let all_cases = [&CASES[..], &PLAIN_CASES].concat();
+    let mut victims = Vec::new();
+    for node in nodes.into_iter().chain(learners) {
+        let (fault, direction) =
+            if victims.is_empty() { first_case } else { cluster.rng.pick(&all_cases) };
+        victims.push(Victim::draw(cluster, node, fault, direction));
+    }
+    Ok(victims)
 }
 
 impl Run<'_> {

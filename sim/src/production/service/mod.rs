@@ -41,7 +41,7 @@ pub(super) fn run(schedule: &Schedule, event_log: EventLog) -> Report {
             _ => rollouts::run(&mut cluster).await,
         };
         if result.is_ok() {
-            result = minority::run(&mut cluster).await;
+            result = minority::run(&mut cluster, seed).await;
         }
         journal.lock().event_log.add(None, EventKind::Routine, format_args!("end of the run"));
         result
