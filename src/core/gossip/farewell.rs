@@ -86,12 +86,19 @@ mod tests {
                 self.now.wall.0 += 10;
                 self.leaver.tick(self.now);
                 self.keeper.tick(self.now);
+                while let Some((number, _)) = self.leaver.poll_record() {
+                    self.leaver.handle_durable(number, self.now);
+                }
                 self.deliver();
             }
         }
     }
 
     fn start(member: MemberId, number: u64, now: Now) -> Node {
+        start_on(member, number, false, now)
+    }
+
+    fn start_on(member: MemberId, number: u64, has_disk: bool, now: Now) -> Node {
         let members = MemberList { epoch: 1, members: [LEAVER, KEEPER].into() };
         let address = member.0.to_string();
         let mut node = Node::new(Peer::new(member, number, &address, Bytes::new()), member.0);
@@ -103,7 +110,7 @@ mod tests {
                 number,
                 members: members.clone(),
                 reserved: UnixMillis(0),
-                is_durable: false,
+                is_durable: has_disk && kind == ReplicaKind::Durable,
                 options: Options::default(),
             };
             node.start(kind, Replica::begin(options, None, Incarnation(0)), now);
@@ -131,6 +138,24 @@ mod tests {
             pair.gossip();
             assert!(pair.keeper.has_all_writes_of(LEAVER));
         }
+    }
+
+    #[test]
+    fn farewell_lists_the_writes_that_wait_for_the_disk() {
+        let now = Now { monotonic_ms: 1, wall: UnixMillis(1) };
+        let leaver = start_on(LEAVER, 1, true, now);
+        let mut pair = Pair { leaver, keeper: start(KEEPER, 1, now), now };
+        pair.gossip();
+
+        let value = Encoded::new(&true.into()).unwrap();
+        let key = QualifiedKey::from_checked("s\0k");
+        pair.leaver.put(ReplicaKind::Durable, &key, value, None, pair.now).unwrap();
+        pair.leaver.say_farewell();
+        pair.deliver();
+        assert!(!pair.keeper.has_all_writes_of(LEAVER));
+
+        pair.gossip();
+        assert!(pair.keeper.has_all_writes_of(LEAVER));
     }
 
     #[test]

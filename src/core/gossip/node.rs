@@ -411,7 +411,8 @@ impl Node {
             sender: self.me().id,
             start: self.me().start,
             volatile: volatile.received_writes().clone(),
-            durable: durable.received_writes().clone(),
+            // The node still acknowledges the writes that wait for its disk.
+            durable: durable.arrived_writes().clone(),
         });
         // Unlike `other_members`, the replica also knows the members after this node's removal.
         let members: Vec<_> = durable.other_members().collect();
