@@ -1,7 +1,7 @@
 //! Machines with production nodes, as an operator and the clients see them.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use madsim::runtime::Handle;
@@ -20,9 +20,9 @@ use plimsoll::store::{CrdtStore, RaftStore, StoreHandle};
 use plimsoll::value::Value;
 use tokio::sync::oneshot;
 
-use super::history::{self, History, NEW_VOTERS};
+use super::history::{self, Journal, NEW_VOTERS, POLL_INTERVAL};
 use crate::production::disk::HostDisk;
-use crate::production::event_log::{EventKind, EventLog};
+use crate::production::event_log::EventKind;
 use crate::production::hosts::{CLUSTER_EPOCH, Host, HostRole, secret};
 use crate::production::proxy::{
     OPERATOR, PROXY_IP, Proxy, client_listen_address, client_proxy_address, member_listen_address,
@@ -37,30 +37,8 @@ pub const ROUND_TRIP_MS_MAX: u64 = 300;
 pub const MBIT: u64 = 1_000_000;
 /// Size from which a write can hold up other messages, so that a report shows it.
 const LARGE_BYTES_MIN: u64 = 100_000;
-pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub type Checked<T = ()> = Result<T, Violation>;
-
-#[derive(Clone)]
-pub struct Journal(pub Arc<Mutex<Records>>);
-
-pub struct Records {
-    pub event_log: EventLog,
-    pub history: History,
-    pub calls: u64,
-    /// First violation that a task in the background has found.
-    pub violation: Option<Violation>,
-}
-
-impl Journal {
-    pub fn lock(&self) -> MutexGuard<'_, Records> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub fn note(&self, host: Option<u8>, text: &str) {
-        self.lock().event_log.add(host, EventKind::Major, format_args!("{text}"));
-    }
-}
 
 pub struct Cluster {
     pub rng: Rng,

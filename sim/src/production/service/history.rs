@@ -4,6 +4,7 @@
 //! steps and the cluster's reactions, so a report shows these in place of the calls and messages.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use madsim::time::sleep;
@@ -12,9 +13,8 @@ use plimsoll::node::NodeHandle;
 use plimsoll::protocol::{MemberStatus, Phase};
 use plimsoll::raft::{RaftId, Role};
 
-use super::cluster::{Journal, POLL_INTERVAL, Records};
 use crate::names::{MemberName, NodeName};
-use crate::production::event_log::EventKind;
+use crate::production::event_log::{EventKind, EventLog};
 use crate::production::runtime::now;
 use crate::promises::Violation;
 use crate::report::recording::{Recording, raft_state};
@@ -23,6 +23,19 @@ use crate::trace::SimTime;
 
 /// First words of the event that a change of the members causes.
 pub const NEW_VOTERS: &str = "the voters are now";
+pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The records of a run, which its tasks share.
+#[derive(Clone)]
+pub struct Journal(pub Arc<Mutex<Records>>);
+
+pub struct Records {
+    pub event_log: EventLog,
+    pub history: History,
+    pub calls: u64,
+    /// First violation that a task in the background has found.
+    pub violation: Option<Violation>,
+}
 
 /// What the nodes have reported about their cluster.
 #[derive(Default)]
@@ -60,6 +73,14 @@ pub async fn follow(journal: Journal, machine: u8, node: NodeHandle) {
 }
 
 impl Journal {
+    pub fn lock(&self) -> MutexGuard<'_, Records> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn note(&self, host: Option<u8>, text: &str) {
+        self.lock().event_log.add(host, EventKind::Major, format_args!("{text}"));
+    }
+
     /// Notes a setting or the start of a phase.
     pub fn note_plan(&self, text: &str) {
         self.note(None, text);

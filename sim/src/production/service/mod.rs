@@ -24,8 +24,8 @@ use super::schedule::Schedule;
 use crate::faults::Rates;
 use crate::panics;
 use crate::world::Summary;
-use cluster::{Cluster, Journal, Records};
-use history::History;
+use cluster::Cluster;
+use history::{History, Journal, Records};
 
 pub(super) fn run(schedule: &Schedule, event_log: EventLog) -> Report {
     let Schedule { scenario, seed, .. } = *schedule;
