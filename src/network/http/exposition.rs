@@ -76,6 +76,9 @@ impl Collector for NodeMetrics {
             None,
             is_stalled,
         )?;
+        let blocked = self.node.metrics().blocked_members.load(Ordering::Relaxed);
+        let help = "Members that get the short messages of the node, but not its long ones";
+        writer.gauge("members_blocked", help, None, blocked)?;
         self.write_store_counts(&mut writer)?;
         self.write_connections(&mut writer)?;
         self.write_requests(&mut writer)?;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use crate::core::kv::{Command, StateMachine, WatchIndex};
-use crate::core::raft::{Failure, FailureReason, Request, RequestId, Success};
+use crate::core::raft::{Failure, FailureReason, LOSES_LONG_MESSAGES, Request, RequestId, Success};
 use crate::core::types::clock::Clock;
 use crate::network::protocol::{AppliedWrite, MemberStatus, NodeStatus, Phase, StoreRow};
 
@@ -322,9 +322,12 @@ impl NodeHandle {
                 .then(|| MemberStatus::AWAITS_VOTE.into());
             let disk =
                 self.health.borrow().is_disk_stalled.then(|| MemberStatus::DISK_HANGS.into());
+            let network =
+                self.health.borrow().loses_long_messages.then(|| LOSES_LONG_MESSAGES.into());
             // Clients recognize the first and the last reason by their places.
             let first = member.waits_for.take();
-            let reasons = [first, disk, vote].into_iter().flatten().chain(self.crdt.waits_for());
+            let reasons =
+                [first, disk, network, vote].into_iter().flatten().chain(self.crdt.waits_for());
             member.waits_for = reasons.reduce(|first, second| format!("{first}; {second}"));
         }
         Some(details)

@@ -28,7 +28,7 @@ const PROBE_AFTER_MS: u64 = 1_000;
 ///
 /// A durable CRDT write can wait for six operations: its timestamp limit, its record, and two others
 /// before each. A call has 5 s.
-const SLOW_OPERATION_MS: u64 = 1_000;
+const SLOW_OPERATION_MS: u64 = 800;
 /// Number of slow operations in a row from which the disk of the replicas is too slow.
 const SLOW_OPERATIONS_MAX: u64 = 3;
 
@@ -312,7 +312,7 @@ mod tests {
             DiskState::Works
         );
         assert_eq!(state_after(&mut disk, &[1_500], true), DiskState::IsTooSlow);
-        assert_eq!(state_after(&mut disk, &[900], true), DiskState::Works);
+        assert_eq!(state_after(&mut disk, &[700], true), DiskState::Works);
     }
 
     #[test]

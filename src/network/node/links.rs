@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 
@@ -112,6 +112,8 @@ struct LinkStatus {
     queued_bytes: AtomicUsize,
     is_connected: AtomicBool,
     blocked: BlockedMember,
+    /// Starts an examination of the path. Only Raft's bulk lane makes them.
+    is_path_in_doubt: Notify,
 }
 
 /// Task that connects to one address and sends the queued frames.
@@ -127,8 +129,6 @@ struct LinkTask {
     slow_links: SlowLinks,
     traffic: Traffic,
     is_bulk: bool,
-    /// Task that finds out why the last connection of Raft's bulk lane has ended.
-    examination: Option<OwnedTask>,
 }
 
 impl Links {
@@ -183,6 +183,13 @@ impl Links {
     /// Returns the members that get this node's short messages, but not its long ones.
     pub fn blocked_members(&self) -> BTreeSet<RaftId> {
         self.links.values().filter_map(|link| link.bulk.status.blocked.get()).collect()
+    }
+
+    /// Starts to find out whether long messages reach the member at an address.
+    pub fn examine_path(&self, address: &str) {
+        if let Some(link) = self.links.get(address) {
+            link.bulk.status.is_path_in_doubt.notify_one();
+        }
     }
 
     /// Sends a Raft message to another node.
@@ -303,7 +310,6 @@ impl Links {
             slow_links: self.slow_links.clone(),
             traffic: self.traffic,
             is_bulk,
-            examination: None,
         };
         Lane { frames: sender, status, _task: OwnedTask::spawn(task.run()) }
     }
@@ -314,6 +320,8 @@ impl LinkTask {
     async fn run(mut self) {
         let time_limits = self.time_limits();
         let mut has_last_attempt_failed = false;
+        let carries_entries = self.is_bulk && self.traffic == Traffic::Raft;
+        let _examiner = carries_entries.then(|| self.spawn_examiner());
 
         // Whenever we have no connection, we wait for a frame to send before we connect.
         while let Some(first_frame) = self.frames.recv().await {
@@ -371,18 +379,15 @@ impl LinkTask {
         // Nobody knows which of the last frames have arrived.
         if let Some((member, inbox)) = member.zip(self.raft_inbox.upgrade()) {
             _ = inbox.try_send(Input::Unreachable(member));
-            self.examine_path();
+            self.status.is_path_in_doubt.notify_one();
         }
 
         let address = &self.address;
         debug!(target: NET, node = self.node_name(), address, "a connection to a member has ended");
     }
 
-    /// Starts to find out whether long messages get lost, unless that is being done.
-    fn examine_path(&mut self) {
-        if self.examination.as_ref().is_some_and(|task| !task.is_finished()) {
-            return;
-        }
+    /// Starts the task that finds out whether long messages get lost, whenever that is in doubt.
+    fn spawn_examiner(&self) -> OwnedTask {
         let examination = Examination {
             node: self.node_name().to_owned(),
             patience: self.connection_timeout + RECEIPT_DELAY,
@@ -393,14 +398,18 @@ impl LinkTask {
         let credentials = self.credentials.clone();
         let names = self.names.clone();
         let address = self.address.clone();
-        self.examination = Some(OwnedTask::spawn(async move {
+        let status = Arc::clone(&self.status);
+        OwnedTask::spawn(async move {
             let Credentials { secret, greeting, format_phase } = &credentials;
             let connect = || async {
                 let formats = format_phase.borrow().formats_of_peers();
                 connect_within(limits, formats, &names, &address, secret, greeting).await.ok()
             };
-            examination.run(connect).await;
-        }));
+            loop {
+                status.is_path_in_doubt.notified().await;
+                examination.run(connect).await;
+            }
+        })
     }
 
     /// Counts and logs a failed connection attempt.
@@ -568,7 +577,6 @@ mod tests {
             slow_links: SlowLinks::default(),
             traffic: Traffic::Raft,
             is_bulk: true,
-            examination: None,
             raft_inbox: mpsc::channel(1).0.downgrade(),
             metrics: Arc::default(),
         };

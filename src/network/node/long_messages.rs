@@ -2,7 +2,7 @@
 //!
 //! A wrong MTU loses the full packets only. Handshakes and heartbeats still work, and each long
 //! message silently ends its connection. A connection also ends for many other reasons. So after
-//! such an end, the node *examines* the path: it opens one more connection, and sends a long message
+//! such an end, or when Raft asks, the node *examines* the path: it opens one more connection, and sends a long message
 //! without content. If no receipt comes back, the member counts as *blocked* until a later
 //! examination succeeds. The connection is separate, so that short messages are not held up.
 
@@ -48,7 +48,7 @@ pub(super) struct Examination {
 
 impl Examination {
     /// Examines the path that `connect` takes, until long messages pass or nothing does.
-    pub async fn run<F: Future<Output = Option<Connection>>>(self, connect: impl Fn() -> F) {
+    pub async fn run<F: Future<Output = Option<Connection>>>(&self, connect: impl Fn() -> F) {
         // A member that accepts no connection is down or cut off, which Raft notices by itself.
         while let Some(connection) = connect().await {
             let Greeting { id, name, .. } = connection.peer.clone();

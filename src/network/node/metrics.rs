@@ -155,6 +155,8 @@ pub struct Metrics {
     /// Memory that the Raft driver leaves to the replicas: 0 until it has loaded its data, and
     /// `u64::MAX` without a limit.
     pub(crate) crdt_quota_bytes: AtomicU64,
+    /// Number of members that get this node's short messages, but not its long ones.
+    pub(crate) blocked_members: AtomicU64,
     /// Time for which each member has trailed this leader's log, in milliseconds.
     pub(crate) trailing_ms: watch::Sender<BTreeMap<RaftId, u64>>,
     /// Failed attempts to connect to a member.
@@ -198,6 +200,7 @@ impl Default for Metrics {
             quota_bytes: AtomicU64::new(u64::MAX),
             crdt_bytes: AtomicU64::new(0),
             crdt_quota_bytes: AtomicU64::new(0),
+            blocked_members: AtomicU64::default(),
             trailing_ms: watch::Sender::default(),
             connects_failed: Counter::default(),
             watches: Gauge::default(),

@@ -134,6 +134,16 @@ def alerts_fire_while_a_voter_lacks_entries(cluster):
         shell(f"{TC} qdisc del dev {follower.name} root")
     expect_health(cluster)
 
+    # The follower's own long packets get lost. It has all entries, but would be of no use as the leader.
+    tc = f"PATH=$PATH:/usr/sbin {follower.enter} tc"
+    shell(f"{tc} qdisc add dev eth0 root tbf rate 1gbit burst 1300 latency 100ms")
+    follower.call("PUT", f"{RAFT}/entries/page", "x" * 2_000)
+    until(lambda: "only short messages" in follower.probe("/readyz"))
+    assert "only short messages" in cluster.run("status", code=None)
+    expect_alert("members_blocked", follower)
+    shell(f"{tc} qdisc del dev eth0 root")
+    expect_health(cluster)
+
     # The voter is down, as after a crash or on a full disk.
     follower.process.kill()
     follower.process.wait()

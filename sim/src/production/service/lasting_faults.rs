@@ -74,14 +74,22 @@ const FOR_EVER: Duration = Duration::from_secs(86_400);
 pub struct Victim {
     pub node: u8,
     pub fault: Fault,
+    /// True if the fault separates the node from only one other node.
+    pub has_one_peer: bool,
     /// Links that lose all packets, or the long ones.
     broken_links: BTreeSet<Link>,
 }
 
 impl Victim {
     /// Chooses the details of a node's fault, without beginning it.
-    pub fn draw(cluster: &mut Cluster, node: u8, fault: Fault, direction: Direction) -> Self {
-        let mut victim = Self { node, fault, broken_links: BTreeSet::new() };
+    pub fn draw(
+        cluster: &mut Cluster,
+        node: u8,
+        case: (Fault, Direction),
+        has_one_peer: bool,
+    ) -> Self {
+        let (fault, direction) = case;
+        let mut victim = Self { node, fault, has_one_peer: false, broken_links: BTreeSet::new() };
         if !matches!(fault, Fault::IsCutOff | Fault::LosesLongPackets) {
             return victim;
         }
@@ -89,7 +97,8 @@ impl Victim {
         // A broken interface concerns all peers, and a broken route only one.
         let mut peers = cluster.running();
         peers.retain(|peer| *peer != node);
-        if cluster.rng.percent(25) {
+        if has_one_peer {
+            victim.has_one_peer = true;
             peers = vec![cluster.rng.pick(&peers)];
         }
         if cluster.rng.percent(25) {
@@ -119,8 +128,7 @@ impl Victim {
             Fault::Freezes => cluster.set_paused(self.node, true),
             Fault::DiskHangs => cluster.set_disk_delay(self.node, FOR_EVER),
             Fault::DiskIsSlow => {
-                let longest_ms = cluster.rng.pick(&[2_000, 6_000]);
-                let delay = Duration::from_millis(cluster.rng.between(300, longest_ms));
+                let delay = Duration::from_millis(cluster.rng.between(500, 5_500));
                 cluster.set_disk_delay(self.node, delay);
             }
             Fault::IsCutOff | Fault::LosesLongPackets => {

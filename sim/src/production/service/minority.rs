@@ -108,9 +108,11 @@ async fn choose_victims(cluster: &mut Cluster, seed: u64) -> Checked<Vec<Victim>
     let all_cases = [&CASES[..], &PLAIN_CASES].concat();
     let mut victims = Vec::new();
     for node in nodes.into_iter().chain(learners) {
-        let (fault, direction) =
-            if victims.is_empty() { first_case } else { cluster.rng.pick(&all_cases) };
-        victims.push(Victim::draw(cluster, node, fault, direction));
+        let is_first = victims.is_empty();
+        let case = if is_first { first_case } else { cluster.rng.pick(&all_cases) };
+        // Every fourth round of 20 seeds breaks single routes.
+        let has_one_peer = if is_first { seed / 20 % 4 == 3 } else { cluster.rng.percent(25) };
+        victims.push(Victim::draw(cluster, node, case, has_one_peer));
     }
     Ok(victims)
 }
@@ -126,9 +128,14 @@ impl Run<'_> {
             victim.fault == Fault::LosesLongPackets && victim.separates(victim.node, OPERATOR)
         });
 
+        // A leader that loses only one route keeps its role, and the node at the other end can't serve.
+        let has_broken_route = self.victims.iter().any(|victim| victim.has_one_peer);
+        let known = if has_broken_route { self.healthy.len() } else { 1 };
+        let only_healthy = self.healthy[..known].to_vec();
+
         let mut tasks = Vec::new();
         for (addresses, is_command) in
-            [(&victims_first, false), (&victims_first, true), (&self.healthy, true)]
+            [(&victims_first, false), (&victims_first, true), (&only_healthy, true)]
         {
             let mut client = PersistentClient {
                 caller: self.cluster.caller(addresses),
@@ -156,7 +163,7 @@ impl Run<'_> {
             // A node can't know that its clients don't reach it. And some nodes stay without any
             // traffic of their own, which would help them to notice a fault.
             let is_hidden = self.victims.iter().any(|victim| victim.separates(node, OPERATOR));
-            let is_idle = self.healthy.contains(&node) && self.cluster.rng.percent(40);
+            let is_idle = self.healthy.contains(&node) && self.cluster.rng.percent(60);
             if is_hidden || is_idle {
                 continue;
             }

@@ -102,7 +102,10 @@ impl Node {
         }
 
         match kind {
-            MessageType::MsgHeartbeat if message.term >= self.term() => self.leaderless_ticks = 0,
+            MessageType::MsgHeartbeat if message.term >= self.term() => {
+                self.leaderless_ticks = 0;
+                self.record_request_to_examine(&message);
+            }
             MessageType::MsgHeartbeatResponse => self.record_complaint(&message),
             // Followers forward proposals in `Body::Forward`, never through raft-rs.
             MessageType::MsgPropose => return,

@@ -6,7 +6,8 @@
 //! 1. Its entries make no progress towards a majority. A slow link counts as progress.
 //! 2. A majority of the voters *complains* that their long messages, and thus the writes that they
 //!    forward, don't reach it. A complaint is a heartbeat response with the flag `reject`, which
-//!    raft-rs and older releases ignore.
+//!    raft-rs and older releases ignore. A follower without clients would never notice, so while
+//!    one complains, the same flag in the heartbeats asks all followers to examine their paths.
 //!
 //! The former leader has the longest log, and would often win again. So it stays out of the next
 //! elections, and does not insist on its priority. It keeps its log and votes as before, so the
@@ -29,6 +30,8 @@ const STUCK_TIMEOUTS: usize = 3;
 ///
 /// That is enough for the others to time out, and to repeat an election with a split vote.
 const STANDING_BACK_TIMEOUTS: usize = 6;
+/// Shortest time between two examinations that the leader has asked for, in election timeouts.
+const EXAMINATION_TIMEOUTS: usize = 5;
 /// Size from which a forwarded command may need a full packet, in bytes.
 const LONG_FORWARD_BYTES: usize = 800;
 
@@ -41,6 +44,10 @@ pub(super) struct GivingWay {
     blocked_members: BTreeSet<RaftId>,
     /// Ticks until this node may campaign again.
     standing_back_ticks: usize,
+    /// Leader that has asked this node to examine the path to it.
+    path_to_examine: Option<RaftId>,
+    /// Ticks for which this node ignores further such requests.
+    examined_ticks: usize,
 }
 
 #[derive(Debug, Default)]
@@ -67,6 +74,7 @@ impl GivingWay {
 
     pub const fn tick(&mut self) {
         self.standing_back_ticks = self.standing_back_ticks.saturating_sub(1);
+        self.examined_ticks = self.examined_ticks.saturating_sub(1);
     }
 }
 
@@ -92,10 +100,31 @@ impl Node {
         self.giving_way.standing_back_ticks > 0
     }
 
-    /// Turns a heartbeat response into a complaint, if long messages don't reach its receiver.
-    pub(super) fn add_complaint(&self, message: &mut Message) {
-        if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
-            message.reject = self.giving_way.blocked_members.contains(&RaftId(message.to));
+    /// Returns a member of which the driver must find out whether long messages reach it.
+    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only connections can tell"))]
+    pub(crate) const fn poll_path_to_examine(&mut self) -> Option<RaftId> {
+        self.giving_way.path_to_examine.take()
+    }
+
+    /// Turns a heartbeat response into a complaint, and a heartbeat into a request to examine.
+    pub(super) fn flag_lost_long_messages(&self, message: &mut Message) {
+        let GivingWay { followers, blocked_members, .. } = &self.giving_way;
+        match message.get_msg_type() {
+            MessageType::MsgHeartbeatResponse => {
+                message.reject = blocked_members.contains(&RaftId(message.to));
+            }
+            MessageType::MsgHeartbeat => {
+                message.reject = followers.values().any(|follower| follower.complains);
+            }
+            _ => {}
+        }
+    }
+
+    /// On a follower, records whether a heartbeat asks it to examine the path to the leader.
+    pub(super) const fn record_request_to_examine(&mut self, heartbeat: &Message) {
+        if heartbeat.reject && self.giving_way.examined_ticks == 0 {
+            self.giving_way.path_to_examine = Some(RaftId(heartbeat.from));
+            self.giving_way.examined_ticks = EXAMINATION_TIMEOUTS * self.options.election_ticks;
         }
     }
 

@@ -332,7 +332,7 @@ impl Node {
         if kind == MessageType::MsgReadIndexResp {
             Self::remove_read_tag(&mut message);
         }
-        self.add_complaint(&mut message);
+        self.flag_lost_long_messages(&mut message);
         if kind == MessageType::MsgAppend
             && let Some(first_entry) = message.entries.first()
         {

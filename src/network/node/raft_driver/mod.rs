@@ -25,6 +25,7 @@ mod status;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
@@ -371,8 +372,7 @@ impl RunningMember {
         for peer in self.driver.links.slow_links.peers(Traffic::Raft) {
             self.node.handle_slow_link(peer, now);
         }
-        self.node.handle_blocked_members(self.driver.links.blocked_members());
-        self.driver.monitor.set_loses_long_messages(self.node.is_path_to_leader_blocked());
+        self.check_long_messages();
         self.connect_to_voters();
         let format = self.older_processes.allowed_format(now.monotonic_ms);
         self.node.handle_known_format(self.driver.identity.id, format);
@@ -391,6 +391,19 @@ impl RunningMember {
         if !usage.is_saving {
             let bytes = usage.data + self.node.quota.replica_bytes;
             self.trimmer.observe(bytes, || self.node.defragment());
+        }
+    }
+
+    /// Tells Raft and the probes where long messages get lost, and examines the path that Raft doubts.
+    fn check_long_messages(&mut self) {
+        let blocked = self.driver.links.blocked_members();
+        self.driver.metrics.blocked_members.store(blocked.len() as u64, Ordering::Relaxed);
+        self.node.handle_blocked_members(blocked);
+        self.driver.monitor.set_loses_long_messages(self.node.is_path_to_leader_blocked());
+        if let Some(member) = self.node.poll_path_to_examine()
+            && let Some(address) = self.newest_address_of(member)
+        {
+            self.driver.links.examine_path(&address);
         }
     }
 
