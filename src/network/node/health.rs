@@ -29,6 +29,10 @@ const PROBE_AFTER_MS: u64 = 1_000;
 /// A durable CRDT write can wait for six operations: its timestamp limit, its record, and two others
 /// before each. A call has 5 s.
 const SLOW_OPERATION_MS: u64 = 800;
+/// Time from which a save of the replicas' metadata is slow, in milliseconds.
+///
+/// A volatile write needs nothing else, and waits for at most two of them.
+const SLOW_METADATA_MS: u64 = 2_400;
 /// Number of slow operations in a row from which the disk of the replicas is too slow.
 const SLOW_OPERATIONS_MAX: u64 = 3;
 
@@ -99,12 +103,16 @@ struct DiskTimes {
 }
 
 /// Operation of a disk, which lasts until this value is dropped.
-pub(super) struct DiskOperation(DiskTimer);
+pub(super) struct DiskOperation {
+    timer: DiskTimer,
+    /// True if the operation saves the metadata of the replicas.
+    pub is_for_metadata: bool,
+}
 
 impl DiskTimer {
     pub fn start(&self) -> DiskOperation {
         self.0.age_ms.store(1, Ordering::Relaxed);
-        DiskOperation(self.clone())
+        DiskOperation { timer: self.clone(), is_for_metadata: false }
     }
 
     /// Lets time pass for a running operation, and returns its age before that.
@@ -116,11 +124,12 @@ impl DiskTimer {
 
 impl Drop for DiskOperation {
     fn drop(&mut self) {
-        let DiskTimes { age_ms, slow_in_a_row } = &*self.0.0;
-        if age_ms.swap(0, Ordering::Relaxed) > SLOW_OPERATION_MS {
-            slow_in_a_row.fetch_add(1, Ordering::Relaxed);
-        } else {
+        let DiskTimes { age_ms, slow_in_a_row } = &*self.timer.0;
+        let duration_ms = age_ms.swap(0, Ordering::Relaxed);
+        if duration_ms <= SLOW_OPERATION_MS {
             slow_in_a_row.store(0, Ordering::Relaxed);
+        } else if !self.is_for_metadata || duration_ms > SLOW_METADATA_MS {
+            slow_in_a_row.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
@@ -313,6 +322,19 @@ mod tests {
         );
         assert_eq!(state_after(&mut disk, &[1_500], true), DiskState::IsTooSlow);
         assert_eq!(state_after(&mut disk, &[700], true), DiskState::Works);
+    }
+
+    #[test]
+    fn saves_of_metadata_may_take_longer() {
+        for (duration_ms, state) in [(2_000, DiskState::Works), (3_000, DiskState::IsTooSlow)] {
+            let mut disk = idle_disk(DiskContent::Replicas);
+            for _ in 0..3 {
+                let mut operation = disk.timer.start();
+                operation.is_for_metadata = true;
+                disk.timer.advance(duration_ms);
+            }
+            assert_eq!(disk.tick(TICK_MS, true), state);
+        }
     }
 
     #[test]

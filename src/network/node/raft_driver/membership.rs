@@ -52,7 +52,9 @@ impl RunningMember {
             )
         };
         let health = &self.driver.monitor.health;
-        health.send_if_modified(|it| std::mem::replace(&mut it.awaits_vote, is_due) != is_due);
+        health.send_if_modified(|health| {
+            std::mem::replace(&mut health.awaits_vote, is_due) != is_due
+        });
     }
 
     fn propose_membership_change(&mut self, change: ProposedChange, now: Now) {

@@ -125,13 +125,14 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
                 }
             }
 
-            let _operation = self.timer.start();
+            let mut operation = self.timer.start();
 
             // Collect all commands that have arrived, so that they can share a disk write.
             while let Ok(command) = queue.try_recv() {
                 backlog.push_back(command);
             }
             if let Some(command) = DiskCommand::pop_merged(&mut backlog) {
+                operation.is_for_metadata = matches!(command, DiskCommand::SaveMetadata(_));
                 self.execute(command).await?;
             }
         }
