@@ -56,12 +56,20 @@ impl Node {
     /// Looks for a majority whose wall clocks are close to each other, and returns the median of
     /// these clocks. Returns None if no such majority is known.
     pub(super) fn agreed_time(&self, now: Now) -> Option<UnixMillis> {
-        self.wall_clocks(now).agreed_time()
+        // A reading that is just one bound off, as from a delayed message, can agree with some right
+        // clocks and not with others. It must not make those others look wrong.
+        let closely_agreed =
+            self.compare_clocks(self.options.clock_bound_ms / 2, now).agreed_time();
+        closely_agreed.or_else(|| self.wall_clocks(now).agreed_time())
     }
 
     pub(super) fn wall_clocks(&self, now: Now) -> WallClocks {
+        self.compare_clocks(self.options.clock_bound_ms, now)
+    }
+
+    fn compare_clocks(&self, max_difference_ms: u64, now: Now) -> WallClocks {
         let limits = ClockLimits {
-            max_difference_ms: self.options.clock_bound_ms,
+            max_difference_ms,
             max_reading_age_ms: CLOCK_READING_MAX_AGE_TIMEOUTS * self.options.election_ms(),
         };
         self.clocks.compare(&self.voters(), self.id, limits, now)
