@@ -94,11 +94,11 @@ const MODELS: &[NamedModel<Bounds>] = &[
         about: "the same change, while nodes take snapshots and one crashes",
         standard: SearchScope {
             bounds: Bounds { timeouts: 0, ..RESTART_FROM_SNAPSHOT },
-            unique_states: 182_278,
+            unique_states: 207_812,
         },
         deep: SearchScope {
             bounds: Bounds { puts: 1, timeouts: 0, ..RESTART_FROM_SNAPSHOT },
-            unique_states: 6_011_606,
+            unique_states: 8_449_864,
         },
     },
 ];

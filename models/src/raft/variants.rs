@@ -62,7 +62,7 @@ pub const MODELS: &[NamedModel<Bounds>] = &[
                 crashes: 1,
                 ..Bounds::WITH_LEADER
             },
-            unique_states: 44_578,
+            unique_states: 46_306,
         },
         deep: SearchScope {
             bounds: Bounds { puts: 2, slow_syncs: 2, crashes: 1, ..Bounds::WITH_LEADER },
