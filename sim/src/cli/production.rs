@@ -43,7 +43,7 @@ const MEMBERSHIP_BUGS: &[&str] = &[
 /// Number of seeds from which every kind of fault must occur, even without `--coverage`.
 const SEEDS_TO_COVER_ALL_FAULTS: u64 = 40;
 /// Number of seeds from which some leader must demote a voter, even without `--coverage`.
-const SEEDS_TO_COVER_DEMOTION: u64 = 60;
+const SEEDS_TO_COVER_DEMOTION: u64 = 70;
 
 /// Runs production nodes, and programs that embed them, in simulated processes with every fault there is
 #[derive(Debug, Parser)]

@@ -8,7 +8,7 @@
 //!
 //! Each module imports only those that come after it in this list:
 //! - `programs` is the scenario of that name, in which processes embed the engine.
-//! - `service` has the scenarios `links` and `rollouts`, in which every call must succeed.
+//! - `service` has the scenarios `links` and `rollouts`, in which a majority stays healthy.
 //! - `run` simulates one seed of the scenario `nodes`, from the start of the cluster to the final
 //!   checks. All end in a `report`.
 //! - `quiet` checks that a node of a quiet cluster holds no leftovers.

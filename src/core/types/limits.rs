@@ -295,7 +295,8 @@ pub const RAFT_PROMOTION_LAG_MAX: u64 = 1_024;
 /// Distance by which a hybrid logical clock persists an upper bound ahead of its timestamps, in
 /// milliseconds.
 ///
-/// After a restart, the clock continues from that bound, so it never repeats a timestamp.
+/// After a restart, the clock continues from that bound, so it never repeats a timestamp. On a slow
+/// disk, a replica saves a bound that lies up to [`NODE_STALL_MS_MAX`] further ahead.
 pub const CLOCK_RESERVE_MS: u64 = 1_000;
 
 /// Age at which a node discards another node's clock report, in milliseconds.

@@ -1,4 +1,4 @@
-//! Scenarios in which a majority stays healthy, so that calls have no excuse to fail.
+//! Scenarios in which a majority stays healthy, so that clients must be served.
 //!
 //! The nodes have their default limits, and in `links` their default timeouts. That scenario
 //! slows the network down, and `rollouts` restarts and replaces the nodes. Both use a `cluster`,
