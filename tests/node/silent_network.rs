@@ -45,6 +45,19 @@ impl Network {
         proxy
     }
 
+    /// Puts a proxy with a wrong MTU before an address. Returns the address of the proxy.
+    fn narrow_path_to(&self, address: String) -> String {
+        let address: SocketAddr = address.parse().unwrap();
+        let listener = self.runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+        let proxy = listener.local_addr().unwrap().to_string();
+        self.runtime.spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(carry_short_packets(stream, address));
+            }
+        });
+        proxy
+    }
+
     fn lose_packets(&self) {
         self.number.send_modify(|number| *number += 1);
     }
@@ -75,6 +88,24 @@ async fn carry(near: TcpStream, address: SocketAddr, mut number: watch::Receiver
             let _ = end.shutdown().await;
         });
     }
+}
+
+/// Passes the bytes of a client on until it sends a long packet. All later bytes wait behind that one
+/// for ever. The bytes of the node always arrive.
+async fn carry_short_packets(near: TcpStream, address: SocketAddr) -> std::io::Result<()> {
+    let (mut from_client, mut to_client) = near.into_split();
+    let (mut from_node, mut to_node) = TcpStream::connect(address).await?.into_split();
+    tokio::spawn(async move { tokio::io::copy(&mut from_node, &mut to_client).await });
+
+    let mut packet = [0; 4_096];
+    let mut is_stuck = false;
+    while let length @ 1.. = from_client.read(&mut packet).await? {
+        is_stuck |= length > NARROW_MTU;
+        if !is_stuck {
+            to_node.write_all(&packet[..length]).await?;
+        }
+    }
+    Ok(())
 }
 
 #[test]
@@ -130,5 +161,31 @@ fn client_moves_to_another_node_when_its_connection_is_silent() {
     });
 }
 
+/// The tests of five broken paths take 10 s. Unless they extend its deadline, a write ends after 8 s.
+#[test]
+fn long_crdt_write_passes_over_nodes_behind_a_wrong_mtu() {
+    let network = Network::new();
+    let processes = Processes::start();
+    processes.serves();
+    let store = "crdt-durable:sessions";
+    processes.wait(PATIENCE, || {
+        let (has_written, text) = processes.cli_at([0], &["set", store, "short", "v"]);
+        if has_written { Ok(()) } else { Err(text) }
+    });
+    let mut addresses: Vec<_> =
+        (0..5).map(|_| network.narrow_path_to(processes.client_address(0))).collect();
+    addresses.push(processes.client_address(0));
+    let addresses = addresses.join(",");
+
+    let value = "x".repeat(2 * NARROW_MTU);
+    let (has_written, text) =
+        processes.cli(&["set", store, "long", &value, "--cluster", &addresses]);
+    assert!(has_written, "{text}");
+    let (_, stored) = processes.cli_at([0], &["get", store, "long"]);
+    assert!(stored.contains(&value), "{stored}");
+}
+
+/// Size of the longest packet that a narrow path carries, in bytes.
+const NARROW_MTU: usize = 1_400;
 /// Time that stores give an operation.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);

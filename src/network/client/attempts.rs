@@ -95,9 +95,14 @@ impl Dialer {
 
 /// Returns a cheap request that succeeds only on a node that reaches the leader and keeps up with it.
 pub fn probe() -> ClientRequest {
-    let (keyspace, key) =
-        Keyspace::new("probe").ok().zip(Key::new("probe").ok()).expect("both are valid");
-    ClientRequest::Read(Read::Has(QualifiedKey::new(&keyspace, &key)))
+    ClientRequest::Read(Read::Has(probe_key()))
+}
+
+/// Returns a key to ask for if only the arrival of an answer matters.
+pub fn probe_key() -> QualifiedKey {
+    let keyspace = Keyspace::new("probe").expect("the name is valid");
+    let key = Key::new("probe").expect("the key is valid");
+    QualifiedKey::new(&keyspace, &key)
 }
 
 pub const fn is_success(response: &ClientResponse) -> bool {

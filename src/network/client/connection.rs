@@ -12,7 +12,8 @@
 //!
 //! A node that fails requests is *drained*: the client sends it no further requests, waits for the
 //! responses to those that are not safe to repeat, and then connects to the next address. While a
-//! node leaves requests unanswered, a `search` looks for a better one.
+//! node leaves requests unanswered, a `search` looks for a better one. A long CRDT write first
+//! waits for a `path_test`.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -27,6 +28,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::attempts::{ConnectAttempts, Dialer, Found, is_success, probe};
 use super::own_cluster::FIRST_OWN_ID;
+use super::path_test::PathTest;
 use super::pending::{PendingRequest, PendingRequests, ResponseSender};
 use super::search::Search;
 use super::{Announced, BACKOFF_MAX, BACKOFF_MIN, KEEPALIVE_PERIOD, SILENCE_MAX};
@@ -86,6 +88,7 @@ pub struct ConnectionTask {
     better: Option<Found>,
     /// Id of the last probe that the task has sent.
     probe_id: u64,
+    path_test: PathTest,
     /// Errors from the latest attempts to connect. They explain why a request could not be sent.
     connect_errors: String,
     is_connected: bool,
@@ -148,6 +151,7 @@ impl ConnectionTask {
             search: Search::new(Duration::ZERO),
             better: None,
             probe_id: FIRST_OWN_ID + 1,
+            path_test: PathTest::default(),
             connect_errors: String::new(),
             is_connected: false,
             format: FIRST_FORMAT,
@@ -317,6 +321,7 @@ impl ConnectionTask {
     /// Handles a sign that a long request or response is on its way.
     fn handle_slow_progress(&mut self) -> ConnectionVerdict {
         self.search.handle_progress();
+        self.path_test.handle_slow_progress();
         if self.is_patient {
             self.pending.extend_deadlines(TIME_AFTER_PROGRESS, SLOW_EXTENSION_MAX);
         }
@@ -371,13 +376,12 @@ impl ConnectionTask {
         }
     }
 
-    /// Returns the time at which the next request times out, or a time in the far future if there
-    /// is no request.
+    /// Returns the time at which the next request or the test of the path times out, or else a time
+    /// in the far future.
     fn next_timeout(&self) -> Instant {
-        match self.pending.next_timeout() {
-            Some((timeout_at, _)) => timeout_at,
-            None => Instant::now() + IDLE_SLEEP,
-        }
+        let of_request = self.pending.next_timeout().map(|(timeout_at, _)| timeout_at);
+        let earliest = of_request.into_iter().chain(self.path_test.fails_at()).min();
+        earliest.unwrap_or_else(|| Instant::now() + IDLE_SLEEP)
     }
 
     /// Queues cancellations and unsent requests for sending. Stops when the send buffer is full.
@@ -386,7 +390,9 @@ impl ConnectionTask {
             sender.push(&ClientFrame::Cancel(id).encode())?;
         }
 
-        while !reaches!(sender.buffered(), SEND_BUFFER_BYTES_MAX)
+        // All requests wait for a test of the path, so that they keep their order.
+        while self.path_test.fails_at().is_none()
+            && !reaches!(sender.buffered(), SEND_BUFFER_BYTES_MAX)
             && let Some(id) = self.unsent_requests.pop_front()
         {
             // The request may have been canceled, or may have timed out.
@@ -398,14 +404,33 @@ impl ConnectionTask {
             let timeout_ms = time_left(pending.deadline).as_millis() as u64;
             let request = pending.request.clone();
             let request = request.in_format(self.format);
-            let frame = ClientFrame::Request { id, timeout_ms, request };
-            match sender.push(&frame.encode()) {
+            let frame = ClientFrame::Request { id, timeout_ms, request }.encode();
+
+            // The last node needs no test, because the client has no better one to go to.
+            let has_other_node = pending.refusals + 1 < self.node_count;
+            if has_other_node && self.path_test.must_precede(&pending.request, frame.len()) {
+                self.unsent_requests.push_front(id);
+                return self.start_path_test(sender);
+            }
+            match sender.push(&frame) {
                 Ok(()) => self.mark_as_sent(id),
                 Err(error @ TransportError::FrameTooLong { .. }) => {
                     self.fail(id, FailureReason::Refused(error.to_string()));
                 }
                 Err(error) => return Err(error),
             }
+        }
+        Ok(())
+    }
+
+    fn start_path_test(&mut self, sender: &mut FrameSender) -> Result<(), TransportError> {
+        self.probe_id += 1;
+        self.path_test = PathTest::start(sender, self.probe_id, self.search.latency)?;
+
+        // The waiting requests need time for the next node if this one fails the test.
+        if let Some(fails_at) = self.path_test.fails_at().filter(|_| self.is_patient) {
+            let time = time_left(fails_at) + TIME_ON_NEW_NODE;
+            self.pending.extend_deadlines(time, SLOW_EXTENSION_MAX);
         }
         Ok(())
     }
@@ -462,6 +487,7 @@ impl ConnectionTask {
         if response.may_have_deadlines() {
             self.announced.lag_ms.store(self.announced_lag_ms, Ordering::Relaxed);
         }
+        self.path_test.handle_response(id);
         if id == self.probe_id && is_success(&response) {
             self.search.handle_progress();
         }
@@ -578,6 +604,17 @@ impl ConnectionTask {
                 verdict = ConnectionVerdict::SwitchNodeAfterDraining;
             }
         }
+
+        // A node that has failed the test counts as having refused the requests that wait for it.
+        if self.path_test.fails_at().is_some_and(|fails_at| fails_at <= now) {
+            self.path_test = PathTest::NotStarted;
+            for id in &self.unsent_requests {
+                if let Some(pending) = self.pending.get_mut(*id) {
+                    pending.refusals += 1;
+                }
+            }
+            return ConnectionVerdict::LeaveRefusingNode;
+        }
         verdict
     }
 
@@ -598,6 +635,7 @@ impl ConnectionTask {
     fn handle_disconnect(&mut self) {
         // The next connection goes to the next node, and starts with empty send queues.
         self.search = Search::new(Duration::ZERO);
+        self.path_test = PathTest::NotStarted;
         self.unsent_requests.clear();
         self.cancellations_to_send.clear();
         if self.load_time.is_zero() {

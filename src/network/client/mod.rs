@@ -20,6 +20,7 @@ mod backup;
 mod connection;
 mod direct;
 mod own_cluster;
+mod path_test;
 mod pending;
 mod position_recorder;
 mod replicas;
@@ -231,21 +232,25 @@ impl Client {
         }
     }
 
-    /// Sends a request once to each node, on a new connection. Returns the responses that arrive in time.
+    /// Sends a request once to each node, on a new connection.
+    ///
+    /// Returns each address with its response, if that arrives in time.
     #[cfg(feature = "cli")]
     pub(crate) async fn ask_each_node(
         &self,
         request: &ClientRequest,
         timeout: Duration,
-    ) -> Vec<ClientResponse> {
+    ) -> Vec<(String, Option<ClientResponse>)> {
         let questions = self.resolve_names().await.into_iter().map(async |address| {
             let question = async {
-                let mut found = self.shared.dialer.clone().connect(address, false).await.ok()?;
+                let dialer = self.shared.dialer.clone();
+                let mut found = dialer.connect(address.clone(), false).await.ok()?;
                 own_cluster::ask(&mut found.connection, request.clone()).await
             };
-            tokio::time::timeout(timeout, question).await.ok().flatten()
+            let response = tokio::time::timeout(timeout, question).await.ok().flatten();
+            (address, response)
         });
-        futures_util::future::join_all(questions).await.into_iter().flatten().collect()
+        futures_util::future::join_all(questions).await
     }
 
     /// Returns the cluster's `raft.clock_bound` and `raft.election_timeout`, if a node has named them.

@@ -24,7 +24,7 @@ use crate::core::types::keyspace::Keyspace;
 use crate::core::types::limits::reaches;
 use crate::network::protocol::{ClientRequest, ClientResponse};
 
-/// Minimum time between two restarts of an interrupted watch.
+/// Minimum time between two restarts of an interrupted watch that receives no changes.
 const RESTART_PERIOD: Duration = Duration::from_millis(100);
 /// Timeout of the request that resumes an interrupted watch, for example after a lost connection.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,6 +46,8 @@ pub struct ClientWatch {
     stream: Option<ResponseStream>,
     /// Earliest time at which the client may restart the watch after an interruption.
     next_restart_at: Instant,
+    /// Revision after which the newest stream has begun.
+    stream_revision: u64,
     /// Error that has ended the watch. All later calls return it.
     error: Option<Error>,
     /// While no node serves the watch: why no node has accepted a connection, or else empty.
@@ -80,6 +82,7 @@ impl ClientWatch {
             revision,
             stream: Some(stream),
             next_restart_at: Instant::now(),
+            stream_revision: revision,
             error: None,
             interruption: None,
         })
@@ -151,7 +154,11 @@ impl ClientWatch {
     async fn next_response(&mut self) -> ClientResponse {
         loop {
             let Some(stream) = &mut self.stream else {
-                sleep_until(self.next_restart_at).await;
+                // The pause only prevents a busy loop. After progress, it would limit a watch that
+                // catches up to one buffer of changes in each period.
+                if self.revision == self.stream_revision {
+                    sleep_until(self.next_restart_at).await;
+                }
                 self.restart();
                 continue;
             };
@@ -184,6 +191,7 @@ impl ClientWatch {
     fn restart(&mut self) {
         let now = Instant::now();
         self.next_restart_at = now + RESTART_PERIOD;
+        self.stream_revision = self.revision;
         let request = ClientRequest::Watch {
             keyspace: self.keyspace.clone(),
             prefix: self.prefix.clone(),

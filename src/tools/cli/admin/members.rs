@@ -1,7 +1,9 @@
 //! `plimsoll member`: lists the members of a cluster, or changes the membership.
 
+use std::io;
 use std::time::Duration;
 
+use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::{TIMEOUT, client_of};
@@ -82,8 +84,8 @@ fn is_current(status: &MemberStatus) -> bool {
 
 async fn status_of_each_node(client: &Client) -> Vec<Box<MemberStatus>> {
     let mut statuses = Vec::new();
-    for response in client.ask_each_node(&ClientRequest::Status, TIMEOUT).await {
-        if let ClientResponse::Status(status) = response
+    for (_, response) in client.ask_each_node(&ClientRequest::Status, TIMEOUT).await {
+        if let Some(ClientResponse::Status(status)) = response
             && let Phase::Member(member) = status.phase
         {
             statuses.push(member);
@@ -132,12 +134,35 @@ async fn remove(client: &Client, before: &MemberStatus, id: RaftId) -> Result<Ex
 /// Returns true if a removed member accepts no more CRDT writes, and another node has all of them.
 async fn are_writes_confirmed(client: &Client, id: RaftId) -> bool {
     let question = ClientRequest::HasWritesOf(id);
-    let (answers, statuses) =
-        tokio::join!(client.ask_each_node(&question, TIMEOUT), status_of_each_node(client));
-    // After a clean stop, the node may have started again where only its clients reach it.
-    let accepts_writes =
-        statuses.iter().any(|status| status.raft.id == id && !status.raft.is_removed);
-    answers.contains(&ClientResponse::Has(true)) && !accepts_writes
+    let (answers, may_accept_writes) =
+        tokio::join!(client.ask_each_node(&question, TIMEOUT), may_accept_writes(client, id));
+    let is_confirmed = answers.iter().any(|(_, answer)| *answer == Some(ClientResponse::Has(true)));
+    is_confirmed && !may_accept_writes
+}
+
+/// Returns true if a member may have started again since its stop, where no other member hears it.
+async fn may_accept_writes(client: &Client, id: RaftId) -> bool {
+    let mut silent_addresses = Vec::new();
+    for (address, response) in client.ask_each_node(&ClientRequest::Status, TIMEOUT).await {
+        let Some(ClientResponse::Status(status)) = response else {
+            silent_addresses.push(address);
+            continue;
+        };
+        if let Phase::Member(member) = status.phase
+            && member.raft.id == id
+        {
+            return !member.raft.is_removed;
+        }
+    }
+
+    // Any silent address may be that of the member. Only a refused connection shows that no node runs.
+    for address in silent_addresses {
+        let attempt = tokio::time::timeout(TIMEOUT, TcpStream::connect(address)).await;
+        if !matches!(attempt, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Returns a message such as "n1 is a voter already" if a command has nothing to change.
