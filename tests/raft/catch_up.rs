@@ -5,11 +5,12 @@ use std::collections::VecDeque;
 use plimsoll::entry::{Condition, Key};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{Action, Command, QualifiedKey, Write};
-use plimsoll::raft::{Body, Envelope, Node, Options, RaftId, Request, StateChange};
+use plimsoll::raft::{Body, Envelope, MemberChange, Node, Options, RaftId, Request, StateChange};
 use plimsoll::value::{Encoded, Value};
 use raft::eraftpb::MessageType;
 
 use crate::helpers::Cluster;
+use crate::helpers::faults::Pick;
 
 const KEYS: u64 = 100;
 const VALUE_BYTES: usize = 500;
@@ -240,4 +241,39 @@ fn follower_frees_a_partial_snapshot_if_a_new_leader_sends_entries_instead() {
     assert_eq!(link.cluster.node(slow).applied(), link.cluster.node(other).applied());
     assert_eq!(link.installed_snapshots(), 0);
     assert_eq!(link.cluster.node(slow).leftovers(), []);
+}
+
+#[test]
+fn former_leader_starts_no_transfer_that_has_waited_for_its_disk() {
+    let mut cluster = Cluster::new(5, Options { log_bytes_max: 2_000, ..Options::default() });
+    let leader = cluster.until_led(&[]);
+    let slow = RaftId(leader.0 % 5 + 1);
+    let mut link = ThinLink::of(cluster, leader, slow);
+    link.cluster.crash(slow);
+    (0..20).for_each(|_| link.write());
+    let cluster = &mut link.cluster;
+    cluster.tick(30, None);
+
+    // The follower is back, and its rejection of the newest entries is still on its way.
+    cluster.start(slow);
+    cluster.tick_alone(leader, cluster.options.heartbeat_ticks as u64);
+    for kind in ["heartbeat", "heartbeat-response", "append"] {
+        cluster.deliver_only(&Pick::kind(kind));
+    }
+    let responses = cluster.take(&Pick::kind("append-response").from(slow));
+    assert!(!responses.is_empty());
+    cluster.isolate(slow);
+
+    // A committed change of the members holds back all messages until it is durable.
+    let demotion = MemberChange::Demote(RaftId(slow.0 % 5 + 1));
+    cluster.request(leader, Request::Change(vec![demotion]), 1_000);
+    cluster.hold(leader, true);
+    cluster.deliver();
+    cluster.hand_over(responses);
+    cluster.until_led(&[leader]);
+    cluster.tick(3, None);
+
+    cluster.hold(leader, false);
+    assert!(!link.holds(leader, "snapshot transfers"));
+    assert!(!link.holds(leader, "followers that catch up"));
 }

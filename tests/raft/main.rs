@@ -5,6 +5,7 @@
 mod helpers;
 
 mod catch_up;
+mod complaints;
 mod costs;
 #[cfg(deliberate_bugs)]
 mod mutants;

@@ -7,7 +7,8 @@
 //! 2. A majority of the voters *complains* that their long messages, and thus the writes that they
 //!    forward, don't reach it. A complaint is a heartbeat response with the flag `reject`, which
 //!    raft-rs and older releases ignore. A follower without clients would never notice, so while
-//!    one complains, the same flag in the heartbeats asks all followers to examine their paths.
+//!    any member complains, also a learner, the same flag in the heartbeats asks all followers to
+//!    examine their paths.
 //!
 //! The former leader has the longest log, and would often win again. So it stays out of the next
 //! elections, and does not insist on its priority. It keeps its log and votes as before, so the
@@ -40,6 +41,8 @@ const LONG_FORWARD_BYTES: usize = 800;
 pub(super) struct GivingWay {
     /// On the leader, the progress of each other voter.
     followers: BTreeMap<RaftId, FollowerProgress>,
+    /// On the leader, the voters and learners whose last heartbeat response was a complaint.
+    complaining_members: BTreeSet<RaftId>,
     /// Members that this node's long messages don't reach, although its short ones do.
     blocked_members: BTreeSet<RaftId>,
     /// Ticks until this node may campaign again.
@@ -56,8 +59,6 @@ struct FollowerProgress {
     matched: u64,
     /// Ticks for which the follower has lacked entries, without any sign that they are on their way.
     stuck_ticks: usize,
-    /// True if the last heartbeat response of the follower was a complaint.
-    complains: bool,
 }
 
 impl GivingWay {
@@ -70,6 +71,7 @@ impl GivingWay {
 
     pub fn forget_followers(&mut self) {
         self.followers.clear();
+        self.complaining_members.clear();
     }
 
     pub const fn tick(&mut self) {
@@ -108,13 +110,13 @@ impl Node {
 
     /// Turns a heartbeat response into a complaint, and a heartbeat into a request to examine.
     pub(super) fn flag_lost_long_messages(&self, message: &mut Message) {
-        let GivingWay { followers, blocked_members, .. } = &self.giving_way;
+        let GivingWay { complaining_members, blocked_members, .. } = &self.giving_way;
         match message.get_msg_type() {
             MessageType::MsgHeartbeatResponse => {
                 message.reject = blocked_members.contains(&RaftId(message.to));
             }
             MessageType::MsgHeartbeat => {
-                message.reject = followers.values().any(|follower| follower.complains);
+                message.reject = !complaining_members.is_empty();
             }
             _ => {}
         }
@@ -128,12 +130,16 @@ impl Node {
         }
     }
 
-    /// On the leader, records whether a follower complains.
+    /// On the leader, records whether a member complains.
     pub(super) fn record_complaint(&mut self, response: &Message) {
-        if response.term == self.term()
-            && let Some(follower) = self.giving_way.followers.get_mut(&RaftId(response.from))
-        {
-            follower.complains = response.reject;
+        if !self.is_leader() || response.term != self.term() {
+            return;
+        }
+        let member = RaftId(response.from);
+        if response.reject {
+            self.giving_way.complaining_members.insert(member);
+        } else {
+            self.giving_way.complaining_members.remove(&member);
         }
     }
 
@@ -151,9 +157,13 @@ impl Node {
             return self.giving_way.forget_followers();
         }
 
+        // A member that has been removed can no longer withdraw its complaint.
+        let members = self.raw_node.raft.prs();
+        self.giving_way.complaining_members.retain(|id| members.get(id.0).is_some());
+        let complaining = &self.giving_way.complaining_members & &others;
+
         // The leader counts itself: a hung disk has its own remedy, the handover.
         let mut advancing = BTreeSet::from([self.id]);
-        let mut complaining = BTreeSet::new();
         let stuck_ticks_max = STUCK_TIMEOUTS * self.options.election_ticks;
         self.giving_way.followers.retain(|id, _| others.contains(id));
         for id in others {
@@ -167,7 +177,6 @@ impl Node {
             }
             follower.matched = matched;
             advancing.extend((follower.stuck_ticks <= stuck_ticks_max).then_some(id));
-            complaining.extend(follower.complains.then_some(id));
         }
 
         // A single complaint proves nothing about the leader: that follower may be the broken one.

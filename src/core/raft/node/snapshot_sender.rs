@@ -156,6 +156,12 @@ impl Node {
         install_message: Message,
         now: Now,
     ) {
+        // The message may have waited for the disk while the leader stepped down. Nothing would end
+        // the follower's attempt to catch up then, and the node would keep entries for it.
+        if !self.is_leader() || install_message.term != self.term() {
+            return;
+        }
+
         // raft-rs wants to send a message that makes the follower install a snapshot. The message
         // contains only the snapshot's id, so we look up the data in our cache. If we've dropped or
         // replaced it in the meantime, we report a failure, and raft-rs tries again later.
