@@ -85,6 +85,8 @@ fn leader_reports_what_blocks_a_membership_change() {
         healthy().lagging(4).unreachable_for(3, FAILURE_TIMEOUT_MS).status_message(),
         "n3 is unreachable and keeps its vote until a standby can take it"
     );
+    let replaced = healthy().with_request(namesake(9, 3), "").with_learner(9).ineligible(9);
+    assert_eq!(replaced.unreachable_for(3, 590_500).status_message(), unreachable_voter);
     let minority = four_voters().unreachable_for(2, FAILURE_TIMEOUT_MS).unreachable_for(3, 4_000);
     assert_eq!(
         minority.status_message(),

@@ -28,7 +28,12 @@ impl ClusterView<'_> {
         let (id, unreachable_ms) = self.longest_unreachable(self.voters)?;
         let name = self.name_of(id);
 
-        if self.voters.len() <= TOLERANT_VOTERS_MIN.min(self.config.max_voters) {
+        // A replacement that may not vote does not wait for a standby.
+        let has_ineligible_replacement = self.requests_from_nonvoters().any(|request| {
+            !request.metadata.is_eligible && self.replaceable_member(request) == Some(id)
+        });
+        let has_few_voters = self.voters.len() <= TOLERANT_VOTERS_MIN.min(self.config.max_voters);
+        if has_few_voters && !has_ineligible_replacement {
             return Some(format!(
                 "{name} is unreachable and keeps its vote until a standby can take it"
             ));

@@ -81,6 +81,8 @@ fn promotion_cases() -> Vec<Case> {
 /// A learner with the name of a lost voter replaces that voter. Node 9 has the name of a member.
 fn replacement_cases() -> Vec<Case> {
     let three_voters = || Cluster::new(&["", "", ""], &[]);
+    let with_ineligible_replacement =
+        || three_voters().with_request(namesake(9, 3), "").with_learner(9).ineligible(9);
     vec![
         case(
             "lost voter is replaced before its failure timeout",
@@ -89,6 +91,16 @@ fn replacement_cases() -> Vec<Case> {
                 .with_request(namesake(9, 3), "")
                 .with_learner(9),
             vec![Promote(id(9)), Remove(id(3))],
+        ),
+        case(
+            "lost voter stays at first if its replacement may not vote",
+            with_ineligible_replacement().unreachable_for(3, FAILURE_TIMEOUT_MS - 1),
+            vec![],
+        ),
+        case(
+            "lost voter leaves after its failure timeout if its replacement may not vote",
+            with_ineligible_replacement().unreachable_for(3, FAILURE_TIMEOUT_MS),
+            vec![Remove(id(3))],
         ),
         case(
             "live voter is not replaced",
