@@ -136,23 +136,34 @@ mod with_mutants {
         assert!(!text.contains("MemberId") && !text.contains("WriteId"), "{text}");
     }
 
-    /// Returns the headline of the first failure that the command finds, and the section "why".
-    fn headline_and_why(scenario: &str, mutant: &str) -> (String, String) {
-        let output = Command::new(env!("CARGO_BIN_EXE_plimsoll-sim"))
-            .args(["--scenario", scenario, "--mutant", mutant, "--jobs", "1"])
-            .args(["--once", "--no-shrink", "--schedules", env!("CARGO_TARGET_TMPDIR")])
-            .output()
-            .unwrap();
-        let text = String::from_utf8(output.stdout).unwrap();
-        assert_eq!(output.status.code(), Some(1), "{text}");
-        let (_, why) = text.split_once("\nwhy:\n").unwrap();
-        let (why, _) = why.split_once("the check fails").unwrap();
-        (text.lines().nth(2).unwrap().to_owned(), why.to_owned())
+    /// Returns the headline and the section "why" of the first failure whose headline has these words.
+    ///
+    /// One bug can break several promises, and each change of the engine shifts their seeds.
+    fn headline_and_why(scenario: &str, mutant: &str, words: &str) -> (String, String) {
+        let mut other_headlines = Vec::new();
+        for seed in 1..200 {
+            let output = Command::new(env!("CARGO_BIN_EXE_plimsoll-sim"))
+                .args(["--scenario", scenario, "--mutant", mutant, "--seed", &seed.to_string()])
+                .args(["--once", "--no-shrink", "--schedules", env!("CARGO_TARGET_TMPDIR")])
+                .output()
+                .unwrap();
+            let text = String::from_utf8(output.stdout).unwrap();
+            let Some((_, violation)) = text.split_once("\nviolated invariant") else { continue };
+            assert_eq!(output.status.code(), Some(1), "{text}");
+            let headline = violation.lines().nth(1).unwrap().to_owned();
+            if headline.contains(words) {
+                let (_, why) = violation.split_once("\nwhy:\n").unwrap();
+                let (why, _) = why.split_once("the check fails").unwrap();
+                return (headline, why.to_owned());
+            }
+            other_headlines.push(headline);
+        }
+        panic!("{mutant}: no headline has {words:?}: {other_headlines:#?}");
     }
 
     #[test]
     fn missing_expiry_names_the_oldest_key_with_its_deadline_and_last_change() {
-        let (headline, why) = headline_and_why("ttl", "idle leader expires no keys");
+        let (headline, why) = headline_and_why("ttl", "idle leader expires no keys", "not expired");
         let key = word_after(&headline, "the oldest is ");
         assert!(word_after(&headline, "the deadline ").parse::<f64>().is_ok(), "{headline}");
         assert!(why.contains(&format!("[the last change of `{key}`, to ")), "{headline}\n{why}");
@@ -174,12 +185,21 @@ mod with_mutants {
                 "`applied`",
             ),
             ("crdt", "lost writes are not requested", "the oldest write that n", "change of `"),
+            ("crdt", "lost writes are not requested", "tombstones; the oldest is ", "change of `"),
             ("crdt", "new replicas wait for each other forever", "has not joined", " replica`"),
         ] {
-            let (headline, why) = headline_and_why(scenario, mutant);
-            assert!(headline.contains(stuck), "{mutant}: {headline}");
+            let (_, why) = headline_and_why(scenario, mutant, stuck);
             assert!(why.contains(last_event), "{mutant}: {why}");
         }
+    }
+
+    #[test]
+    fn blocked_collection_without_tombstones_shows_the_member_that_lags() {
+        let (headline, why) =
+            headline_and_why("crdt", "lost writes are not requested", "could not drop");
+        let blocked_node = headline.split_whitespace().next().unwrap();
+        let lagging_node = word_after(&why, "[the last event of ").split(']').next().unwrap();
+        assert_ne!(lagging_node, blocked_node, "{why}");
     }
 
     /// Panics two simulated seconds after the start.

@@ -181,6 +181,33 @@ fn node_that_only_clients_reach_is_removed_with_a_warning_and_its_folder_has_the
     assert!(export.code == 0 && export.stdout.contains("late"), "{export:?}");
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn silent_node_is_removed_with_a_warning_and_logs_its_writes_after_it_has_learned_of_that() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let mut processes = Processes::made();
+    let links = processes.link(runtime.handle());
+    let mut processes = cluster(processes);
+    prints(&processes, 2, &["set", "crdt-durable:kept", "early", "1"], "true");
+
+    processes.signal(2, Signal::TERM);
+    processes.ended(2);
+    links.cut([(0, 2), (2, 0), (1, 2), (2, 1)]);
+    processes.run(2);
+    prints(&processes, 2, &["set", "crdt-durable:kept", "late", "2"], "true");
+    prints(&processes, 0, &["get", "s", "k"], "absent");
+    processes.signal(2, Signal::STOP);
+    remove_with_a_warning(&processes, &[0, 1, 2]);
+
+    processes.signal(2, Signal::CONT);
+    links.heal();
+    readyz_says(&processes, 2, "was removed from the cluster");
+    processes.signal(2, Signal::TERM);
+    processes.ended(2);
+    let log = processes.log(2);
+    assert!(log.contains("stops with writes that no other node has confirmed"), "{log}");
+}
+
 #[test]
 fn member_list_without_a_leader_asks_the_node_that_knows_the_members() {
     let mut processes = cluster(Processes::made());

@@ -90,6 +90,16 @@ pub(super) const INVISIBLE_BUGS: &[InvisibleBug] = &[
         test: STORAGE_TEST,
     },
     InvisibleBug {
+        name: "leader that gave way campaigns at once",
+        why_invisible: "a leader gives way only under a lasting fault, and these scenarios have none",
+        test: RAFT_TEST,
+    },
+    InvisibleBug {
+        name: "leader that gave way insists on its priority",
+        why_invisible: "a leader gives way only under a lasting fault, and these scenarios have none",
+        test: RAFT_TEST,
+    },
+    InvisibleBug {
         name: "log time goes back",
         why_invisible: "a leader's timestamps are never before log time",
         test: MACHINE_TEST,

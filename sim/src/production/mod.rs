@@ -35,6 +35,7 @@
 //! [`crate::world`] tests the engine itself: it is much faster and inspects the state inside nodes.
 
 mod clock;
+mod confirmations;
 mod crash;
 mod deadlines;
 mod disk;

@@ -12,6 +12,7 @@ use plimsoll::node::NodeObserver;
 use plimsoll::raft::{AppliedCommand, Envelope, StateChange};
 use plimsoll::value::Encoded;
 
+use super::confirmations::Life;
 use super::durability::DURABILITY_CHECK_PERIOD;
 use super::event_log::EventKind;
 use super::runtime::now_us;
@@ -71,6 +72,24 @@ impl NodeObserver for HostObserver {
             let result = state.replica_checker.check_stop(self.host_index, replica, unconfirmed);
             state.record_any_violation(result);
         }
+    }
+
+    fn replicas_starting(&self, member: MemberId, start: u64) {
+        let confirmations = &mut self.shared.lock().replica_checker.confirmations;
+        confirmations.record_start(self.host_index, Life { member, start });
+    }
+
+    fn confirms_writes(
+        &self,
+        member: MemberId,
+        start: u64,
+        replicas: &BTreeMap<ReplicaKind, Replica>,
+    ) {
+        let mut state = self.shared.lock();
+        let confirmations = &mut state.replica_checker.confirmations;
+        let life = Life { member, start };
+        let result = confirmations.check_confirmation(self.host_index, life, replicas);
+        state.record_any_violation(result);
     }
 
     fn received(&self, envelope: &Envelope) {

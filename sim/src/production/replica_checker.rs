@@ -13,6 +13,7 @@ use plimsoll::clock::UnixMillis;
 use plimsoll::crdt::{MemberId, MemberList, Replica, WriteIdSet};
 use plimsoll::gossip::ReplicaKind;
 
+use super::confirmations::Confirmations;
 use super::event_log::{EventKind, EventLog};
 use super::hosts::Host;
 use crate::names::NodeName;
@@ -34,6 +35,7 @@ pub(super) struct ReplicaChecker {
     current_member_hosts: BTreeSet<u8>,
     /// All writes that the volatile replicas of each host have ever had.
     ever_received: BTreeMap<u8, WriteIdSet>,
+    pub confirmations: Confirmations,
     pub counts: ReplicaCounts,
 }
 
@@ -108,6 +110,7 @@ impl ReplicaChecker {
             member_list_version: 0,
             current_member_hosts: BTreeSet::new(),
             ever_received: BTreeMap::new(),
+            confirmations: Confirmations::default(),
             counts: ReplicaCounts::default(),
         }
     }

@@ -34,6 +34,10 @@ impl RunState {
         let result = write_log.record_write(host_index, key, value.cloned(), write, now);
         self.record_any_violation(result);
 
+        let confirmations = &mut self.replica_checker.confirmations;
+        let result = confirmations.check_write(host_index, replica_kind, write.dot);
+        self.record_any_violation(result);
+
         if let Some(value) = value {
             let write_log = self.replica_checker.write_log(replica_kind);
             let result = self.replica_workload.put_results.check_accepted(write_log, key, value);

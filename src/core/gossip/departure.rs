@@ -12,7 +12,7 @@
 use super::call_context::CallContext;
 use super::contacts::{Contact, Contacts};
 use super::message::ReplicaKind;
-use crate::core::crdt::{Replica, WriteIdSet};
+use crate::core::crdt::{Replica, ReplicaRejection, WriteIdSet};
 use crate::core::types::limits::{CRDT_STOP_MS_MAX, reaches};
 
 /// Time to wait for progress if a member has responded, in milliseconds.
@@ -67,6 +67,12 @@ impl Departure {
 
     /// Takes note of progress, and returns true if the replica need not wait any longer.
     pub fn is_over(&mut self, replica: &Replica, contacts: &Contacts, now_ms: u64) -> bool {
+        // Nobody listens to a removed member, so it would wait in vain.
+        if replica.check_readable() == Err(ReplicaRejection::Removed) {
+            self.remaining = 0;
+            return true;
+        }
+
         // A member may have lost its memory since an earlier report.
         let is_current = |it: &Contact| it.has_reported || self.kind == ReplicaKind::Durable;
         let remaining = self.unconfirmed(replica, contacts, is_current).len();
@@ -114,8 +120,11 @@ impl Departure {
         contacts: &Contacts,
         counts: impl Fn(&Contact) -> bool,
     ) -> WriteIdSet {
-        // A sole member has nobody to wait for, and nobody listens to a removed one.
-        if replica.other_members().next().is_none() || replica.check_readable().is_err() {
+        // A sole member has nobody to pass its writes to, and a replica that can't serve owes none.
+        // But a removed member has served, and its folder may have the only copy of its last writes.
+        let owes_writes =
+            matches!(replica.check_readable(), Ok(()) | Err(ReplicaRejection::Removed));
+        if replica.other_members().next().is_none() || !owes_writes {
             return WriteIdSet::default();
         }
         let keeps_writes = |it: &&Contact| !it.is_leaving || self.kind == ReplicaKind::Durable;

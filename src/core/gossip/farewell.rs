@@ -4,6 +4,7 @@
 //!    writes that it has.
 //! 2. A node that has all of these writes can confirm that to `plimsoll member remove`.
 //! 3. A later start of the sender voids its farewell, because it accepts writes again.
+//! 4. No member hears of a start behind a partition. So a farewell also expires after a few minutes.
 //!
 //! A node that crashes or is cut off delivers no farewell, so nobody confirms its writes. Its last
 //! report would prove nothing, because the node may have acknowledged writes afterwards.
@@ -13,29 +14,52 @@ use std::collections::BTreeMap;
 use super::message::{Farewell, ReplicaKind};
 use crate::core::crdt::{MemberId, WriteIdSet};
 
+/// Time for which a farewell counts, in milliseconds.
+///
+/// That is enough for an operator to go from the stop of a node to its removal. The longer a node
+/// has been away, the more likely it has run meanwhile where only its clients could reach it.
+const VALID_MS: u64 = 5 * 60_000;
+
 /// The newest farewell of each sender, since this node has started.
 #[derive(Debug, Default)]
-pub(super) struct Farewells(BTreeMap<MemberId, Farewell>);
+pub(super) struct Farewells(BTreeMap<MemberId, Received>);
+
+#[derive(Debug)]
+struct Received {
+    farewell: Farewell,
+    /// Monotonic time of the arrival, in milliseconds.
+    at_ms: u64,
+}
 
 impl Farewells {
-    pub fn record(&mut self, farewell: Farewell) {
+    pub fn record(&mut self, farewell: Farewell, now_ms: u64) {
         // Messages may arrive late and out of order.
-        if self.0.get(&farewell.sender).is_none_or(|known| known.start <= farewell.start) {
-            self.0.insert(farewell.sender, farewell);
+        let known = self.0.get(&farewell.sender);
+        if known.is_none_or(|known| known.farewell.start <= farewell.start) {
+            self.0.insert(farewell.sender, Received { farewell, at_ms: now_ms });
         }
     }
 
     pub fn retain(&mut self, keeps: impl Fn(&Farewell) -> bool) {
-        self.0.retain(|_, farewell| keeps(farewell));
+        self.0.retain(|_, received| keeps(&received.farewell));
     }
 
-    /// Returns the writes of one replica of a member, or None without a valid farewell.
-    pub fn writes_of(&self, member: MemberId, kind: ReplicaKind) -> Option<&WriteIdSet> {
-        let farewell = self.0.get(&member)?;
-        Some(match kind {
-            ReplicaKind::Volatile => &farewell.volatile,
-            ReplicaKind::Durable => &farewell.durable,
-        })
+    pub fn expire(&mut self, now_ms: u64) {
+        self.0.retain(|_, received| now_ms < received.at_ms + VALID_MS);
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Farewell> {
+        self.0.values().map(|received| &received.farewell)
+    }
+}
+
+impl Farewell {
+    /// Returns the writes that one replica of the sender had.
+    pub(super) const fn writes_of(&self, kind: ReplicaKind) -> &WriteIdSet {
+        match kind {
+            ReplicaKind::Volatile => &self.volatile,
+            ReplicaKind::Durable => &self.durable,
+        }
     }
 }
 
@@ -167,6 +191,21 @@ mod tests {
 
         pair.leaver = start(LEAVER, 2, pair.now);
         pair.gossip();
+        assert!(!pair.keeper.has_all_writes_of(LEAVER));
+    }
+
+    #[test]
+    fn farewell_expires_because_its_sender_may_have_run_unseen() {
+        let mut pair = Pair::new();
+        pair.leaver.say_farewell();
+        pair.deliver();
+
+        pair.now.monotonic_ms += VALID_MS - 1;
+        pair.keeper.tick(pair.now);
+        assert!(pair.keeper.has_all_writes_of(LEAVER));
+
+        pair.now.monotonic_ms += 1;
+        pair.keeper.tick(pair.now);
         assert!(!pair.keeper.has_all_writes_of(LEAVER));
     }
 

@@ -166,7 +166,7 @@ impl Node {
                     disseminator.handle(message, context);
                 });
             }
-            Message::Farewell(farewell) => self.farewells.record(farewell),
+            Message::Farewell(farewell) => self.farewells.record(farewell, now.monotonic_ms),
         }
         // A node that has started again may have new writes.
         self.farewells.retain(|farewell| {
@@ -178,6 +178,7 @@ impl Node {
 
     /// Runs all timers that have expired. Call it at the time that [`Node::due_ms`] returns.
     pub fn tick(&mut self, now: Now) {
+        self.farewells.expire(now.monotonic_ms);
         self.failure_detector.tick(now.monotonic_ms);
         self.queue_failure_detector_packets();
         for kind in [ReplicaKind::Volatile, ReplicaKind::Durable] {
@@ -425,12 +426,21 @@ impl Node {
 
     /// Returns true if a member has said farewell, and this node has all of its writes.
     pub(crate) fn has_all_writes_of(&self, member: MemberId) -> bool {
+        self.confirmed_farewells().any(|(sender, _)| sender == member)
+    }
+
+    /// Returns the sender and the start number of each farewell whose writes this node has.
+    pub(crate) fn confirmed_farewells(&self) -> impl Iterator<Item = (MemberId, u64)> {
+        let confirmed = self.farewells.iter().filter(|farewell| self.has_writes_in(farewell));
+        confirmed.map(|farewell| (farewell.sender, farewell.start))
+    }
+
+    fn has_writes_in(&self, farewell: &Farewell) -> bool {
         [ReplicaKind::Volatile, ReplicaKind::Durable].into_iter().all(|kind| {
-            let Some(writes) = self.farewells.writes_of(member, kind) else { return false };
             let Some(replica) = self.replica(kind) else { return false };
             // The copy of a node that was removed itself is of no use to the cluster.
             replica.check_readable() != Err(ReplicaRejection::Removed)
-                && writes.is_subset(replica.received_writes())
+                && farewell.writes_of(kind).is_subset(replica.received_writes())
         })
     }
 

@@ -98,6 +98,16 @@ pub trait NodeObserver: Send + Sync {
     #[doc(hidden)]
     fn replica_closed(&self, _space: ReplicaKind, _replica: &Replica, _unconfirmed: usize) {}
 
+    /// Reports the number of this node's start, before its replicas accept a write.
+    #[doc(hidden)]
+    fn replicas_starting(&self, _me: MemberId, _start: u64) {}
+
+    /// Reports that this node would tell `member remove` that it has all writes of a member.
+    ///
+    /// `start` is the number of the member's last start, as far as this node knows.
+    #[doc(hidden)]
+    fn confirms_writes(&self, _member: MemberId, _start: u64, _: &BTreeMap<ReplicaKind, Replica>) {}
+
     /// Returns the simulated disk latency, for which the node waits in each operation of its storage.
     fn disk_wait(&self) -> Duration;
 

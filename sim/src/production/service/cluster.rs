@@ -273,8 +273,8 @@ pub struct Caller {
     pub crdt: StoreHandle,
     pub volatile: StoreHandle,
     pub client: Client,
+    pub name: String,
     machines: Vec<u8>,
-    name: String,
     process: ProcessId,
     journal: Journal,
 }

@@ -49,6 +49,15 @@ pub enum Direction {
     Both,
 }
 
+/// Extent of a fault of links.
+#[derive(Clone, Copy, Debug)]
+pub struct Reach {
+    /// True if the fault separates the node from only one other node.
+    pub has_one_peer: bool,
+    /// True if it also breaks the links between the node and the clients.
+    pub concerns_clients: bool,
+}
+
 /// The faults to choose from. Only faults of links use the direction.
 pub const CASES: [(Fault, Direction); 10] = [
     (Fault::LosesLongPackets, Direction::Outward),
@@ -86,7 +95,7 @@ impl Victim {
         cluster: &mut Cluster,
         node: u8,
         case: (Fault, Direction),
-        has_one_peer: bool,
+        Reach { has_one_peer, concerns_clients }: Reach,
     ) -> Self {
         let (fault, direction) = case;
         let mut victim = Self { node, fault, has_one_peer: false, broken_links: BTreeSet::new() };
@@ -101,7 +110,7 @@ impl Victim {
             victim.has_one_peer = true;
             peers = vec![cluster.rng.pick(&peers)];
         }
-        if cluster.rng.percent(25) {
+        if concerns_clients {
             peers.push(OPERATOR);
         }
         let is_outward = direction != Direction::Inward;

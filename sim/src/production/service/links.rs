@@ -224,6 +224,8 @@ impl Run<'_> {
         if count > 3 && self.nodes.len() > 4 {
             // In a larger cluster, every other member may push a small write.
             self.needed_bytes.iter_mut().for_each(|it| *it *= 4);
+            // Those four may also push it back to the source, which has its first copy from the client.
+            self.needed_bytes[usize::from(source)] += count * bytes;
         }
         let writes = keys.iter().map(|key| {
             let (writer, key) = (writer.clone(), key.clone());

@@ -5,9 +5,10 @@
 //!    repeats it, and must succeed within a time limit.
 //! 3. Meanwhile, an orchestrator probes each node. A *witness*, a client that knows only that node,
 //!    finds out whether the answers are true.
+//!    Each Raft read, also that of a witness, must find the last new key that any client has written.
 //! 4. The faults stay. Each member that they don't separate from the leader must catch up.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -16,14 +17,18 @@ use madsim::time::sleep;
 
 use super::catch_up::expect_members_to_catch_up;
 use super::cluster::{Caller, Checked, Cluster};
-use super::lasting_faults::{CASES, Fault, PLAIN_CASES, Victim};
+use super::history::Journal;
+use super::lasting_faults::{CASES, PLAIN_CASES, Reach, Victim};
 use crate::production::proxy::OPERATOR;
 use crate::production::runtime::now;
-use crate::promises::{MEMBERS_CATCH_UP, READY_MEANS_SERVING};
+use crate::promises::{LINEARIZABLE, MEMBERS_CATCH_UP, READY_MEANS_SERVING};
 use crate::rng::Rng;
 
 /// Size of a value that needs full packets.
 const LONG_BYTES: u64 = 3_000;
+const SHORT_BYTES: u64 = 10;
+/// Number of seeds in a *round*, which gives each case to a leader and to a follower.
+const ROUND_SEEDS: u64 = 2 * CASES.len() as u64;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Run<'a> {
@@ -31,6 +36,7 @@ struct Run<'a> {
     healthy: Vec<u8>,
     victims: Vec<Victim>,
     witnesses: Vec<Witness>,
+    new_keys: NewKeys,
     /// Time in which the cluster must notice a fault and get around it.
     time_limit: Duration,
 }
@@ -48,11 +54,14 @@ pub async fn run(cluster: &mut Cluster, seed: u64) -> Checked {
     healthy.retain(|node| victims.iter().all(|victim| victim.node != *node));
     let time_limit = Duration::from_secs(10) + 20 * cluster.election_timeout;
     cluster.journal.note_plan(&format!("only the nodes {healthy:?} stay healthy"));
-    let mut run = Run { cluster, healthy, victims, witnesses: Vec::new(), time_limit };
+    let new_keys = NewKeys::new(cluster.journal.clone());
+    let mut run = Run { cluster, healthy, victims, witnesses: Vec::new(), new_keys, time_limit };
 
     let is_over = Rc::new(Cell::new(false));
     let clients = run.start_clients(&is_over);
-    run.start_witnesses(&is_over);
+    // In every fourth round of seeds, no healthy node gets any traffic from a witness.
+    let idle_percent = if seed / ROUND_SEEDS % 4 == 1 { 100 } else { 50 };
+    run.start_witnesses(&is_over, idle_percent);
     for victim in &run.victims {
         sleep(Duration::from_millis(run.cluster.rng.below(3_000))).await;
         victim.begin(run.cluster).await;
@@ -110,9 +119,18 @@ async fn choose_victims(cluster: &mut Cluster, seed: u64) -> Checked<Vec<Victim>
     for node in nodes.into_iter().chain(learners) {
         let is_first = victims.is_empty();
         let case = if is_first { first_case } else { cluster.rng.pick(&all_cases) };
-        // Every fourth round of 20 seeds breaks single routes.
-        let has_one_peer = if is_first { seed / 20 % 4 == 3 } else { cluster.rng.percent(25) };
-        victims.push(Victim::draw(cluster, node, case, has_one_peer));
+        // The rounds take turns too. Every other one breaks the links of the clients as
+        // well, and every fourth one breaks single routes.
+        let round = seed / ROUND_SEEDS;
+        let reach = if is_first {
+            Reach { has_one_peer: round % 4 == 3, concerns_clients: round.is_multiple_of(2) }
+        } else {
+            Reach {
+                has_one_peer: cluster.rng.percent(25),
+                concerns_clients: cluster.rng.percent(25),
+            }
+        };
+        victims.push(Victim::draw(cluster, node, case, reach));
     }
     Ok(victims)
 }
@@ -121,12 +139,6 @@ impl Run<'_> {
     fn start_clients(&mut self, is_over: &Rc<Cell<bool>>) -> Vec<madsim::task::JoinHandle<()>> {
         let victims_first = self.victims.iter().map(|victim| victim.node);
         let victims_first = Vec::from_iter(victims_first.chain(self.healthy.iter().copied()));
-
-        // Only a client itself can notice that its path to a node is broken. A CRDT write must not
-        // be sent twice, so a command that starts anew each time would fail on that path each time.
-        let may_restart_for_crdt = !self.victims.iter().any(|victim| {
-            victim.fault == Fault::LosesLongPackets && victim.separates(victim.node, OPERATOR)
-        });
 
         // A leader that loses only one route keeps its role, and the node at the other end can't serve.
         let has_broken_route = self.victims.iter().any(|victim| victim.has_one_peer);
@@ -139,8 +151,8 @@ impl Run<'_> {
         {
             let mut client = PersistentClient {
                 caller: self.cluster.caller(addresses),
-                restarts_for_raft: is_command,
-                restarts_for_crdt: is_command && may_restart_for_crdt,
+                new_keys: self.new_keys.clone(),
+                is_command,
                 rng: Rng::new(self.cluster.rng.next()),
                 time_limit: self.time_limit,
             };
@@ -158,12 +170,12 @@ impl Run<'_> {
         tasks
     }
 
-    fn start_witnesses(&mut self, is_over: &Rc<Cell<bool>>) {
+    fn start_witnesses(&mut self, is_over: &Rc<Cell<bool>>, idle_percent: u32) {
         for node in self.cluster.running() {
             // A node can't know that its clients don't reach it. And some nodes stay without any
             // traffic of their own, which would help them to notice a fault.
             let is_hidden = self.victims.iter().any(|victim| victim.separates(node, OPERATOR));
-            let is_idle = self.healthy.contains(&node) && self.cluster.rng.percent(60);
+            let is_idle = self.healthy.contains(&node) && self.cluster.rng.percent(idle_percent);
             if is_hidden || is_idle {
                 continue;
             }
@@ -171,12 +183,14 @@ impl Run<'_> {
             self.witnesses.push(Witness { node, truthful_at: truthful_at.clone() });
             let caller = self.cluster.caller(&[node]);
             let is_over = is_over.clone();
+            let new_keys = self.new_keys.clone();
             spawn_local(async move {
                 let key = format!("witness-{node}");
                 while !is_over.get() {
+                    let read = new_keys.read_last(&caller).await;
                     let raft = caller.set(&caller.raft, &key, LONG_BYTES).await;
-                    let crdt = caller.set(&caller.crdt, &key, 10).await;
-                    if raft.is_ok() && crdt.is_ok() {
+                    let crdt = caller.set(&caller.crdt, &key, SHORT_BYTES).await;
+                    if read.is_ok() && raft.is_ok() && crdt.is_ok() {
                         truthful_at.set(now());
                     }
                     sleep(2 * PROBE_INTERVAL).await;
@@ -246,12 +260,48 @@ impl Run<'_> {
     }
 }
 
+/// New keys that clients write to the Raft store. A read of such a key shows whether it is stale.
+///
+/// Only short values get new keys, because long ones would fill the quota of a small node.
+#[derive(Clone)]
+struct NewKeys {
+    count: Rc<Cell<u64>>,
+    /// Key of the write that was acknowledged last.
+    last_key: Rc<RefCell<Option<String>>>,
+    journal: Journal,
+}
+
+impl NewKeys {
+    fn new(journal: Journal) -> Self {
+        Self { count: Rc::default(), last_key: Rc::default(), journal }
+    }
+
+    async fn write(&self, caller: &Caller) -> Checked {
+        self.count.set(self.count.get() + 1);
+        let key = format!("new-{}", self.count.get());
+        caller.set(&caller.raft, &key, SHORT_BYTES).await?;
+        self.last_key.replace(Some(key));
+        Ok(())
+    }
+
+    /// Reads the last acknowledged write. The call may fail, but a stale answer ends the run.
+    async fn read_last(&self, caller: &Caller) -> Checked {
+        let Some(key) = self.last_key.borrow().clone() else { return Ok(()) };
+        if !caller.has(&caller.raft, &key).await? {
+            let details = format!("{} does not find the acknowledged write of {key}", caller.name);
+            let violation = LINEARIZABLE.broken(details).last_event_about(&key).last_election();
+            self.journal.lock().violation.get_or_insert(violation);
+        }
+        Ok(())
+    }
+}
+
 /// A client that repeats each call until it succeeds.
 struct PersistentClient {
     caller: Caller,
+    new_keys: NewKeys,
     /// True if each attempt starts without a connection, as a command does.
-    restarts_for_raft: bool,
-    restarts_for_crdt: bool,
+    is_command: bool,
     rng: Rng,
     time_limit: Duration,
 }
@@ -260,24 +310,24 @@ impl PersistentClient {
     async fn make_random_call(&mut self) -> Checked {
         sleep(Duration::from_millis(self.rng.below(1_500))).await;
         let key = format!("minority-{}", self.rng.below(4));
-        let bytes = self.rng.pick(&[10, 10, LONG_BYTES, 20_000]);
+        let bytes = self.rng.pick(&[SHORT_BYTES, SHORT_BYTES, LONG_BYTES, 20_000]);
         let is_raft = self.rng.percent(60);
         let is_durable = self.rng.percent(50);
         let is_write = self.rng.percent(75);
 
-        let restarts = if is_raft { self.restarts_for_raft } else { self.restarts_for_crdt };
         let start = now();
         loop {
-            if restarts {
+            if self.is_command {
                 self.caller = self.caller.restarted();
             }
             let caller = &self.caller;
             let crdt = if is_durable { &caller.crdt } else { &caller.volatile };
-            let store = if is_raft { &caller.raft } else { crdt };
-            let result = if is_write {
-                caller.set(store, &key, bytes).await
-            } else {
-                caller.has(store, &key).await.map(drop)
+            let result = match (is_raft, is_write) {
+                (true, true) if bytes == SHORT_BYTES => self.new_keys.write(caller).await,
+                (true, true) => caller.set(&caller.raft, &key, bytes).await,
+                (true, false) => self.new_keys.read_last(caller).await,
+                (false, true) => caller.set(crdt, &key, bytes).await,
+                (false, false) => caller.has(crdt, &key).await.map(drop),
             };
             let Err(mut failure) = result else { return Ok(()) };
             let waited = now() - start;

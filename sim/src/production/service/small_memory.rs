@@ -52,8 +52,23 @@ pub async fn run(cluster: &mut Cluster) -> Checked {
 }
 
 async fn expect_quiet_nodes(cluster: &Cluster) -> Checked {
+    // With long round trips, the probes of five nodes can overlap so that the leader never rests.
+    // A leak outlasts a change of the wires, so the check runs on short ones.
+    let set_delay = |node, delay| {
+        let former =
+            cluster.proxy.with_wire(node, |wire| std::mem::replace(&mut wire.delay, delay));
+        former.expect("each machine has a wire")
+    };
+    let mut former_delays = Vec::new();
+    for node in cluster.running() {
+        former_delays.push((node, set_delay(node, Duration::from_millis(1))));
+    }
+
     for node in cluster.running() {
         expect_quiet_node(node, &cluster.handle(node)).await?;
+    }
+    for (node, delay) in former_delays {
+        set_delay(node, delay);
     }
     Ok(())
 }

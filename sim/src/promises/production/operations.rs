@@ -41,3 +41,8 @@ pub(crate) const STOP_PASSES_WRITES_ON: Promise = Promise {
     name: "stop passes writes on",
     sentence: "a node that stops passes its CRDT writes on to a member within reach, or says how many remain",
 };
+
+pub(crate) const CONFIRMED_WRITES_HAVE_ARRIVED: Promise = Promise {
+    name: "confirmed writes have arrived",
+    sentence: "a node that confirms the CRDT writes of a member to `member remove` has all of them",
+};

@@ -4,9 +4,10 @@
 //! Otherwise, deleted keys would use memory and disk space forever. Checked at the end of a run.
 
 use plimsoll::crdt::Replica;
+use plimsoll::raft::RaftId;
 
 use super::{Promise, Violation};
-use crate::names::{NodeName, member_names};
+use crate::names::{NodeName, host_of, member_names};
 
 pub(crate) const TOMBSTONES_DROPPED_AFTER_HEALING: Promise = Promise {
     name: "collected after healing",
@@ -28,11 +29,17 @@ pub(super) fn check_has_no_tombstones(node: u8, replica: &Replica) -> Result<(),
 
     let tombstones = replica.map().iter().filter(|entry| entry.is_tombstone());
     let oldest = tombstones.min_by_key(|entry| entry.stamp());
-    let mut details = format!("{} has {tombstone_count} tombstones", NodeName(node));
-    if let Some(oldest) = oldest {
-        let stamp_ms = oldest.stamp().time.wall.0;
-        details += &format!("; the oldest is {:?}, stamped {stamp_ms}ms", oldest.key());
-    }
+    let name = NodeName(node);
+    let mut details = match oldest {
+        Some(oldest) => {
+            let stamp_ms = oldest.stamp().time.wall.0;
+            let key = oldest.key();
+            format!(
+                "{name} has {tombstone_count} tombstones; the oldest is {key:?}, stamped {stamp_ms}ms"
+            )
+        }
+        None => format!("{name} could not drop the tombstone of the next delete"),
+    };
     let blocking_names = member_names(blocking_members.iter().map(|member| member.0));
     let has_or_has_not = if has_fetched_missing_data { "has" } else { "has not" };
     details += &format!(
@@ -40,8 +47,11 @@ pub(super) fn check_has_no_tombstones(node: u8, replica: &Replica) -> Result<(),
          fetched missing data from every other member"
     );
     let violation = TOMBSTONES_DROPPED_AFTER_HEALING.broken(details);
-    Err(match oldest {
-        Some(oldest) => violation.last_event_about(format_args!("{:?}", oldest.key())),
-        None => violation.last_event_of(node),
-    })
+    if let Some(oldest) = oldest {
+        return Err(violation.last_event_about(format_args!("{:?}", oldest.key())));
+    }
+
+    // What is stuck is a member that lags behind, or else this node's own fetching.
+    let lagging_node = blocking_members.first().map(|member| host_of(RaftId(member.0)));
+    Err(violation.last_event_of(lagging_node.unwrap_or(node)))
 }

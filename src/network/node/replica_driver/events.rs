@@ -195,7 +195,7 @@ impl EventLogger {
         let (node, space) = (&self.name, kind.as_str());
         let effect = match kind {
             ReplicaKind::Volatile => "they may be lost",
-            ReplicaKind::Durable => "other nodes may lack them until this one runs again",
+            ReplicaKind::Durable => "only the data folder of this node may have them",
         };
         warn!(
             target: CRDT, node, space, unconfirmed_writes = count, effect,

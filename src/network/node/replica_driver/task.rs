@@ -82,6 +82,9 @@ impl ReplicaDriver {
         // The start number grows with each restart, so that peers can recognize a new process.
         let me = Peer::new(context.own_id, context.start_number, &options.address(), metadata);
         let simulation_observer = options.observer().cloned();
+        if let Some(observer) = &simulation_observer {
+            observer.replicas_starting(context.own_id, context.start_number);
+        }
         Self {
             gossip_node: Node::new(me, context.seed),
             disk,

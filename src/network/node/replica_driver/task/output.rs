@@ -116,6 +116,9 @@ impl ReplicaDriver {
         if let Some(observer) = self.context.options.observer() {
             let list = self.disk.as_ref().and_then(|disk| disk.persister.member_list_in_use());
             observer.replicas(self.context.own_id, list, &replicas);
+            for (member, start) in self.gossip_node.confirmed_farewells() {
+                observer.confirms_writes(member, start, &replicas);
+            }
         }
 
         // Readers also need to know which namespaces are durable, to check their requests.
