@@ -1,6 +1,6 @@
 //! Checks the steps of all nodes against the abstract model of Raft, `plimsoll::raft::steps`.
 //!
-//! The simulator checks each of its runs against the same abstract model.
+//! The simulators also check the rules that need the past of a run, which would multiply the states.
 
 use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
@@ -39,7 +39,7 @@ struct Tables {
 impl Abstraction {
     /// Returns the state before any node has started.
     pub fn initial() -> Arc<Self> {
-        Arc::new(Self::new(Ok(RaftSpec::default())))
+        Arc::new(Self::new(Ok(RaftSpec::without_history())))
     }
 
     fn new(state: Result<RaftSpec, String>) -> Self {

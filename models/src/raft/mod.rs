@@ -38,8 +38,8 @@
 //! | allowed steps | all of the above |
 //!
 //! The last invariant connects the model with the simulator. `plimsoll::raft::steps` contains the
-//! rules of Raft as an abstract model. This model checks every step of a small cluster against those
-//! rules, and `cargo sim` checks every step of its long runs against them.
+//! rules of Raft as an abstract model. This model checks every step of a small cluster against the
+//! rules that need no past, and the simulators check the steps of their long runs against all.
 
 pub(crate) mod invariants;
 mod variants;

@@ -1,12 +1,12 @@
-//! Each step of a Raft node is one that the abstract model in `plimsoll::raft::steps` allows.
+//! Each step of a Raft node is one that the rules in `plimsoll::raft::steps` allow.
 //!
-//! Otherwise, the proofs of Raft and the results of `cargo models` would not apply to the node.
-//! Checked after every input of a node. The run continues after a forbidden step, and reports the
-//! step at its end: if the step does harm, another invariant shows that harm first.
+//! A forbidden step does harm only under further faults, which few runs have. This check needs no
+//! harm. Checked after every input of a node. The run continues after a forbidden step, and reports
+//! the step at its end: if the step does harm, another invariant shows that harm first.
 
 use std::collections::BTreeMap;
 
-use plimsoll::raft::steps::{Observer, RaftSpec};
+use plimsoll::raft::steps::{Event, Observer, RaftSpec};
 use plimsoll::raft::{ClusterId, Node};
 
 use super::{Promise, Violation};
@@ -24,19 +24,24 @@ pub(crate) struct StepChecker {
     /// Abstract state of each cluster. A forced recovery starts a new cluster.
     clusters: BTreeMap<ClusterId, RaftSpec>,
     violation: Option<Violation>,
+    /// All events so far, or None if nobody will export them.
+    pub recorded: Option<Vec<Event>>,
 }
 
 impl StepChecker {
     /// Checks the steps that a node has taken for its last input.
     pub fn check(&mut self, node: &Node, observer: &mut Observer, time: SimTime) {
-        let steps = observer.steps(node);
+        let events = observer.events(node);
+        if let Some(recorded) = &mut self.recorded {
+            recorded.extend_from_slice(&events);
+        }
         if self.violation.is_some() {
             return;
         }
         let spec = self.clusters.entry(node.cluster()).or_default();
-        self.violation = steps.iter().find_map(|step| {
-            let rule = spec.take(step).err()?;
-            let action = step.describe(|id| MemberName(id.0).to_string());
+        self.violation = events.iter().find_map(|event| {
+            let rule = spec.take_event(event).err()?;
+            let action = event.describe(|id| MemberName(id.0).to_string());
             let (at, number) = (Seconds(time.at_us), time.step);
             Some(ALLOWED_STEPS.broken(format!("at {at} (step {number}), {action}\nrule: {rule}")))
         });

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// Index and term of a log entry. The default is the position before the first entry.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EntryId {
     /// Log index of the entry.
     pub index: u64,

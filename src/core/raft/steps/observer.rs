@@ -1,4 +1,4 @@
-//! Derives abstract steps from the inputs, the outputs and the visible state of one node.
+//! Derives abstract events from the inputs, the outputs and the visible state of one node.
 //!
 //! The observer checks no rules. It also translates a forbidden change into a step, so that
 //! `RaftSpec` can reject it.
@@ -6,8 +6,10 @@
 use std::mem::take;
 
 use raft::eraftpb::{ConfChangeType, ConfState, Entry, EntryType, Message, MessageType};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::configuration::{Change, Configuration};
+use super::event::{self, Content, Event};
 use super::log::EntryId;
 use super::step::{Action, Saved, Step};
 use crate::core::raft::node::decode_change;
@@ -16,11 +18,11 @@ use crate::core::raft::{
     Success,
 };
 
-/// Translates the inputs of one node into steps, one input at a time.
+/// Translates the inputs of one node into events, one input at a time.
 ///
 /// Before the node handles a message, a request or a sync, record that input. Afterwards, record
-/// every output and call [`Observer::steps`]. The observer is then ready for the next input, and
-/// equivalent to a new one.
+/// every output and call [`Observer::events`] or [`Observer::steps`]. The observer is then ready for
+/// the next input, and equivalent to a new one.
 #[derive(Debug, Default)]
 pub struct Observer {
     /// State of the node before the input.
@@ -30,6 +32,8 @@ pub struct Observer {
     /// Actions of the input itself, followed by those derived so far.
     actions: Vec<Action>,
     received: Option<Received>,
+    received_message: Option<event::Message>,
+    sent_messages: Vec<event::Message>,
     writes: Vec<Action>,
     state_changes: Vec<Action>,
     messages_and_responses: Vec<Action>,
@@ -103,6 +107,7 @@ impl Observer {
         if envelope.to != node.id() || envelope.cluster != node.cluster() {
             return;
         }
+        self.received_message = abstract_message(envelope, message);
         let (from, term, index) = (envelope.from, message.term, message.index);
         let position = EntryId { index, term: message.log_term };
         let is_consent = !message.reject && term == self.before.term;
@@ -161,6 +166,7 @@ impl Observer {
     /// Records an output of [`Node::poll_transmit`].
     pub fn record_sent(&mut self, envelope: &Envelope) {
         let Body::Raft(message) = &envelope.body else { return };
+        self.sent_messages.extend(abstract_message(envelope, message));
         let Message { term, index, commit, reject, .. } = **message;
         let (to, position) = (envelope.to, EntryId { index, term: message.log_term });
         self.messages_and_responses.push(match message.get_msg_type() {
@@ -197,12 +203,22 @@ impl Observer {
         });
     }
 
-    /// Returns the steps that `node` has taken for the input, each after those that it depends on.
+    /// Returns the steps among the [`Self::events`].
     pub fn steps(&mut self, node: &Node) -> Vec<Step> {
+        let steps = self.events(node).into_iter().filter_map(|event| match event {
+            Event::Step(step) => Some(step),
+            Event::Sent(_) | Event::Received(_) => None,
+        });
+        steps.collect()
+    }
+
+    /// Returns what `node` has done for the input, each event after those that it depends on.
+    pub fn events(&mut self, node: &Node) -> Vec<Event> {
         let after = View::of(node);
         self.derive_election(node.id(), after);
+        // A node takes the term of a message before it looks at the content.
+        let steps_before_message = self.actions.len();
         self.derive_log_change(node, after);
-        self.actions.append(&mut self.writes);
         self.derive_commits_and_applies(node, after);
 
         // A leader that removes itself commits and applies that change before it steps down.
@@ -213,7 +229,14 @@ impl Observer {
 
         self.before = after;
         self.received = None;
-        self.actions.drain(..).map(|action| Step { node: node.id(), action }).collect()
+
+        let mut events = Vec::with_capacity(self.actions.len() + self.sent_messages.len() + 1);
+        let mut steps = self.actions.drain(..).map(|action| Step { node: node.id(), action });
+        events.extend(steps.by_ref().take(steps_before_message).map(Event::Step));
+        events.extend(self.received_message.take().map(Event::Received));
+        events.extend(steps.map(Event::Step));
+        events.extend(self.sent_messages.drain(..).map(Event::Sent));
+        events
     }
 
     fn derive_election(&mut self, own_id: RaftId, after: View) {
@@ -269,15 +292,18 @@ impl Observer {
         };
 
         // A leader may commit the entries after a membership change with the new majority. So the
-        // commit index stops at each change, until that change is applied.
+        // commit index stops at each change, until that change is applied. The writes contain the
+        // new commit index, and a change is applied only after such a write.
         let last_change = applies.iter().rposition(|action| change_index(action).is_some());
         let (up_to_last_change, rest) = applies.split_at(last_change.map_or(0, |last| last + 1));
         for run in up_to_last_change.split_inclusive(|action| change_index(action).is_some()) {
             let index = run.last().and_then(change_index).expect("a run ends with a change");
             self.actions.extend(commit_up_to(index.max(self.before.commit).min(after.commit)));
+            self.actions.append(&mut self.writes);
             self.actions.extend_from_slice(run);
         }
         self.actions.extend(commit_up_to(after.commit));
+        self.actions.append(&mut self.writes);
         self.actions.extend_from_slice(rest);
 
         let configuration = node.log().configuration();
@@ -330,6 +356,36 @@ fn is_same(left: &ConfState, right: &ConfState) -> bool {
 /// Returns the entry of a node at an index. Its term is 0 if the log lacks the entry.
 fn entry_at(node: &Node, index: u64) -> EntryId {
     EntryId { index, term: node.term_at(index).unwrap_or(0) }
+}
+
+/// Returns what a message says about commits or reads, or None if it says nothing about them.
+fn abstract_message(envelope: &Envelope, message: &Message) -> Option<event::Message> {
+    let Message { index, commit, .. } = *message;
+    let heartbeat_context = (!message.context.is_empty()).then(|| xxh3_64(&message.context));
+    let read_context = || message.entries.first().map(|entry| xxh3_64(&entry.data));
+    let content = match message.get_msg_type() {
+        MessageType::MsgAppend => {
+            let previous = EntryId { index, term: message.log_term };
+            let last = message.entries.last();
+            let last =
+                last.map_or(previous, |entry| EntryId { index: entry.index, term: entry.term });
+            Content::Entries { previous, last, commit }
+        }
+        MessageType::MsgSnapshot => {
+            let snapshot = message.get_snapshot().get_metadata();
+            Content::Snapshot { last: EntryId { index: snapshot.index, term: snapshot.term } }
+        }
+        MessageType::MsgHeartbeat => Content::Heartbeat { commit, context: heartbeat_context },
+        MessageType::MsgHeartbeatResponse => Content::Confirmation { context: heartbeat_context? },
+        MessageType::MsgReadIndex => Content::ReadRequest { context: read_context()? },
+        MessageType::MsgReadIndexResp => Content::ReadIndex { context: read_context()?, index },
+        // Only the messages of an election name the term of a commit index.
+        _ if message.commit_term != 0 => {
+            Content::Committed { entry: EntryId { index: commit, term: message.commit_term } }
+        }
+        _ => return None,
+    };
+    Some(event::Message::new(envelope.from, envelope.to, message.term, content))
 }
 
 fn entries_of(message: &Message) -> Vec<EntryId> {

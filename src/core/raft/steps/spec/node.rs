@@ -2,12 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::rule;
 use crate::core::raft::steps::log::{AbstractLog, EntryId};
 use crate::core::raft::steps::step::Saved;
 use crate::core::raft::{RaftId, RequestId};
 
 /// Result of checking a step. The error is the rule that forbids the step.
 pub(super) type Verdict<T = ()> = Result<T, &'static str>;
+
+const WRITES_OWN_COMMIT: &str = "a node writes only a commit index that it has reached";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct AbstractNode {
@@ -79,8 +82,45 @@ impl AbstractNode {
         self.unsynced.back().map_or(&self.disk, |write| &write.result)
     }
 
-    pub fn start(&mut self, recovered: &Saved, committed: &AbstractLog) -> Verdict {
+    /// Returns the node's commit index, which after a restart is at first only on its disk.
+    pub fn known_commit(&self) -> u64 {
+        self.memory.commit.max(self.disk.commit)
+    }
+
+    /// Returns the index whose configuration the node uses: that of its newest snapshot or entry.
+    pub fn configured_index(&self) -> u64 {
+        self.uninstalled_snapshot.unwrap_or(self.applied)
+    }
+
+    /// Returns a node after its first start, at which it may bring a snapshot and a term.
+    pub fn first_start(recovered: &Saved, committed: &AbstractLog) -> Verdict<Self> {
         let found = State::default().after(recovered, committed)?;
+        let snapshot = recovered.snapshot.unwrap_or_default();
+        require(
+            recovered.entries.is_empty() && found.vote.is_none() && found.commit <= snapshot.index,
+            "a new node has no vote, and no entries or commits after its snapshot",
+        )?;
+        Self::with_disk(found, snapshot)
+    }
+
+    pub fn restart(&mut self, recovered: &Saved, committed: &AbstractLog) -> Verdict {
+        let found = State::default().after(recovered, committed)?;
+        let snapshot = recovered.snapshot.unwrap_or_default();
+        self.check_nothing_is_lost(&found)?;
+        self.check_nothing_is_invented(&found, snapshot)?;
+        *self = Self::with_disk(found, snapshot)?;
+        Ok(())
+    }
+
+    fn with_disk(disk: State, snapshot: EntryId) -> Verdict<Self> {
+        require(disk.log.last().term <= disk.term, "a restart finds no entry of a later term")?;
+
+        // The node commits and applies the entries after its snapshot again, in steps of their own.
+        let memory = State { commit: snapshot.index, ..disk.clone() };
+        Ok(Self { memory, disk, applied: snapshot.index, ..Self::default() })
+    }
+
+    fn check_nothing_is_lost(&self, found: &State) -> Verdict {
         let disk = &self.disk;
         require(
             found.keeps_vote(disk.term, disk.vote) && found.commit >= disk.commit,
@@ -89,19 +129,33 @@ impl AbstractNode {
 
         let intact =
             self.unsynced.iter().map(|write| write.intact).fold(disk.log.last().index, u64::min);
-        require(found.log.common_length(&disk.log) >= intact, "a restart keeps durable entries")?;
-        let was_written = found.log.is_prefix_of(&disk.log)
-            || self.unsynced.iter().any(|write| found.log.is_prefix_of(&write.result.log));
+        require(found.log.common_length(&disk.log) >= intact, "a restart keeps durable entries")
+    }
+
+    fn check_nothing_is_invented(&self, found: &State, snapshot: EntryId) -> Verdict {
+        let unsynced = self.unsynced.iter().map(|write| &write.result);
+        let mut written = unsynced.chain([&self.disk]);
         require(
-            recovered.entries.is_empty() || was_written,
+            written.clone().any(|state| found.log.is_prefix_of(&state.log)),
             "a restart finds only entries that the node has written",
         )?;
 
-        // The node commits and applies the entries after its snapshot again, in steps of their own.
-        let applied = recovered.snapshot.unwrap_or_default().index;
-        let memory = State { commit: applied, ..found.clone() };
-        *self = Self { memory, disk: found, applied, ..Self::default() };
-        Ok(())
+        // A node saves a received snapshot before the rest of the write, and then takes its term.
+        let is_from_snapshot = found.term == snapshot.term && found.vote.is_none();
+        let has_term_and_vote =
+            |state: &State| state.term == found.term && state.vote == found.vote;
+        require(
+            is_from_snapshot || written.any(has_term_and_vote),
+            "a restart finds only a term and a vote that the node has written",
+        )?;
+
+        // A snapshot that the node has taken itself is no write, and can raise the commit index.
+        let highest_saved = self.written().commit.max(snapshot.index.min(self.applied));
+        let highest_known = self.known_commit().min(found.log.common_length(&self.memory.log));
+        require(
+            found.commit.max(snapshot.index) <= highest_saved.min(highest_known),
+            "a restart finds only commits that the node has saved",
+        )
     }
 
     pub fn write(&mut self, saved: &Saved, committed: &AbstractLog) -> Verdict {
@@ -112,14 +166,26 @@ impl AbstractNode {
                 && result.log.is_prefix_of(&memory.log),
             "a node writes the term, vote and entries that it has in memory",
         )?;
+        let before = self.written();
+        require(
+            result.log.last().index >= before.log.common_length(&memory.log)
+                && result.commit >= before.commit,
+            "a write keeps the commit index, and the entries that the node still has",
+        )?;
+        require(result.commit <= result.log.last().index, WRITES_OWN_COMMIT)?;
+
         let first_rewritten = saved.entries.first().map_or(u64::MAX, |entry| entry.index);
-        let intact = result.log.common_length(&self.written().log).min(first_rewritten - 1);
+        let intact = result.log.common_length(&before.log).min(first_rewritten.saturating_sub(1));
         self.unsynced.push_back(Write { result, intact });
         Ok(())
     }
 
     pub fn sync(&mut self) -> Verdict {
-        self.disk = self.unsynced.pop_front().ok_or("a sync follows a write")?.result;
+        let write = self.unsynced.pop_front().ok_or("a sync follows a write")?;
+
+        // The step that commits may follow the write within one input, but not the sync.
+        require(write.result.commit <= self.known_commit(), WRITES_OWN_COMMIT)?;
+        self.disk = write.result;
         Ok(())
     }
 
@@ -138,15 +204,12 @@ impl AbstractNode {
         // The node sends the request only after a sync, so the campaign may have ended meanwhile.
         let is_campaigning =
             term == self.memory.term && matches!(self.role, Role::Candidate { .. });
-        require(
-            !is_campaigning || last == self.memory.log.last(),
-            "a candidate reports the last entry of its log",
-        )
+        require(!is_campaigning || last == self.memory.log.last(), rule::REPORTS_LAST_ENTRY)
     }
 
     pub fn vote(&mut self, candidate: Option<RaftId>, last: Option<EntryId>) -> Verdict {
         require(self.memory.vote.is_none(), "a node votes once in a term")?;
-        let theirs = last.ok_or("a node votes only on request")?;
+        let theirs = last.ok_or(rule::VOTES_ON_REQUEST)?;
         let ours = self.memory.log.last();
         require(
             (theirs.term, theirs.index) >= (ours.term, ours.index),
@@ -184,7 +247,7 @@ impl AbstractNode {
         commit: u64,
     ) -> Verdict {
         self.send(term)?;
-        require(commit <= self.memory.commit, "a leader announces only what it has committed")?;
+        require(commit <= self.memory.commit, rule::ANNOUNCES_COMMITTED)?;
         require(
             entries.iter().zip(previous.index + 1..).all(|(entry, index)| entry.index == index),
             "a leader sends consecutive entries",
@@ -196,10 +259,10 @@ impl AbstractNode {
         if term < *own_term {
             return Ok(());
         }
-        require(*vote == Some(own_id) && log.last().term == term, "only a leader sends entries")?;
+        require(*vote == Some(own_id) && log.last().term == term, rule::ONLY_LEADER_SENDS)?;
         require(
             log.contains(previous) && entries.iter().all(|entry| log.contains(*entry)),
-            "a leader sends entries of its own log",
+            rule::SENDS_OWN_LOG,
         )
     }
 
@@ -209,15 +272,14 @@ impl AbstractNode {
         (previous, entries): (EntryId, &[EntryId]),
         last: EntryId,
     ) -> Verdict {
-        let State { term: own_term, commit, log, .. } = &mut self.memory;
-        require(
-            self.role == Role::Follower && term == *own_term,
-            "only a follower accepts entries, and only from the leader of its term",
-        )?;
+        let commit = self.known_commit();
+        let State { term: own_term, log, .. } = &mut self.memory;
+        require(self.role == Role::Follower && term == *own_term, rule::FOLLOWS_OWN_TERM)?;
+        require(entries.iter().all(|entry| entry.term <= term), rule::FOLLOWS_OWN_TERM)?;
         require(log.contains(previous), "a follower accepts only entries that continue its log")?;
 
         if let Some(first_new) = entries.iter().position(|entry| !log.contains(*entry)) {
-            require(entries[first_new].index > *commit, "a committed entry is never replaced")?;
+            require(entries[first_new].index > commit, "a committed entry is never replaced")?;
             log.overwrite(&entries[first_new..])?;
         }
         require(log.last() == last, "a follower removes only entries that conflict with new ones")
@@ -226,11 +288,12 @@ impl AbstractNode {
     pub fn restore(&mut self, snapshot: EntryId, committed: &AbstractLog) -> Verdict {
         require(
             self.role == Role::Follower
-                && snapshot.index > self.memory.commit
+                && snapshot.index > self.known_commit()
                 && !self.memory.log.contains(snapshot),
             "a snapshot replaces only the log of a follower that lacks its last entry",
         )?;
         self.memory.log = log_of_snapshot(snapshot, committed)?;
+        require(snapshot.term <= self.memory.term, rule::FOLLOWS_OWN_TERM)?;
         self.memory.commit = snapshot.index;
         self.uninstalled_snapshot = Some(snapshot.index);
         Ok(())
@@ -246,7 +309,7 @@ impl AbstractNode {
         } else {
             term < self.disk.term || index <= self.disk.log.last().index
         };
-        require(is_durable, "an acknowledgement covers only durable entries")
+        require(is_durable, rule::ACKNOWLEDGES_DURABLE)
     }
 
     pub fn install(&mut self, index: u64) -> Verdict {
