@@ -6,7 +6,9 @@
 //! `simulator` runs both commands with the shared `options`, and sums up their runs in `totals`.
 //! `world` adds what only `cargo sim` has, and `production` what only `cargo madsim` has.
 //! `failure` shrinks, saves and reports a failed run, and the `watchdog` one that does not end.
+//! `exported_steps` writes the steps of a run for the proof.
 
+mod exported_steps;
 mod failure;
 mod known_bugs;
 mod options;

@@ -1,13 +1,14 @@
 //! `cargo sim`: scenarios, replays, and the output as text or JSON, whose keys must not change.
 
 use std::iter;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
 use plimsoll::explain::Page;
 
+use super::exported_steps;
 use super::failure::{Drawing, within_budget};
 use super::known_bugs::{self, InvisibleBug};
 use super::options::Options;
@@ -24,6 +25,7 @@ use crate::promises::PROMISES;
 use crate::runner::{self, Job, Report, RunOptions};
 use crate::scenario::Scenario;
 use crate::shrink::world::shrink;
+use crate::world::World;
 use crate::world::script::Script;
 
 /// Runs simulated clusters under all kinds of faults, and checks every invariant
@@ -45,6 +47,10 @@ struct Args {
     /// Print the hash of each run. Equal hashes show that two runs had the same effects.
     #[arg(long = "hashes")]
     print_hashes: bool,
+    /// With --seed: write the steps of Raft to this file as JSON lines, in place of a report.
+    /// models/proof/replay.py checks them.
+    #[arg(long = "steps", value_name = "FILE", requires = "seed", conflicts_with_all = ["bug", "mutants", "replay", "json", "page", "trace"])]
+    steps_file: Option<PathBuf>,
 }
 
 /// Runs the command line and returns its exit code.
@@ -82,6 +88,7 @@ pub fn main() -> ExitCode {
             judge(&args, || Verdict { is_replay: true, ..run_jobs(&args, job) })
         }
         None if args.options.mutants => Ok(args.search(&args.scenarios()?)),
+        None if let Some(path) = &args.steps_file => args.export_steps(path),
         None => {
             let jobs = (1..=args.options.runs_max(Args::KIND)).zip(args.jobs(args.scenarios()?));
             judge(&args, || run_jobs(&args, jobs))
@@ -217,6 +224,19 @@ impl Args {
             let scenario = scenarios[(seed % scenarios.len() as u64) as usize].clone();
             Job::Seed { scenario, seed, nodes: self.nodes }
         })
+    }
+
+    fn export_steps(&self, path: &Path) -> Result<ExitCode, String> {
+        let job = self.jobs(self.scenarios()?).next().expect("--steps requires a seed");
+        let bug = self.options.mutant.as_deref();
+        let (result, events) = runner::with_world(&job, bug, World::run_for_raft_events);
+        exported_steps::write(&events, path)
+            .map_err(|error| format!("{}: {error}", path.display()))?;
+
+        println!("{}: wrote {} events of Raft", Self::name(&job), events.len());
+        let Err(violation) = result else { return Ok(ExitCode::SUCCESS) };
+        println!("the run has violated the invariant {:?}", violation.name);
+        Ok(ExitCode::FAILURE)
     }
 
     /// Searches for each deliberate bug in the scenario that finds it fastest, or else in all

@@ -169,6 +169,25 @@ impl World {
         })
     }
 
+    /// Like [`Self::run`], but also returns the events of the Raft nodes.
+    #[cfg(not(target_family = "wasm"))]
+    pub(crate) fn run_for_raft_events(
+        &mut self,
+    ) -> (Result<Summary, Violation>, Vec<plimsoll::raft::steps::Event>) {
+        self.raft.checker.steps.recorded = Some(Vec::new());
+        let result = self.run();
+
+        // A violation can end the run before the check of the input that has caused it.
+        let time = self.time();
+        for index in self.hosts.indexes() {
+            let member = &mut self.hosts[index].raft;
+            if let Some(node) = &member.node {
+                self.raft.checker.steps.check(node, &mut member.observer, time);
+            }
+        }
+        (result, self.raft.checker.steps.recorded.take().unwrap_or_default())
+    }
+
     pub(crate) const fn choices_mut(&mut self) -> &mut Choices {
         &mut self.run.choices
     }
