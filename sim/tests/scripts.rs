@@ -73,6 +73,18 @@ fn script_ends_at_a_message_that_was_never_sent() {
 }
 
 #[test]
+fn only_a_majority_serves_after_the_faults_end() {
+    let start = "nodes 3 voters 3\nn2 has priority 1\nn1 puts 1\n";
+    let report = pass(&format!("{start}faults end for n1, n2"));
+    assert!(report.overview.contains("n2: Leader"), "{}", report.overview);
+    assert_eq!(report.result.unwrap().definite, 1);
+
+    let minority = format!("{start}faults end for n1").parse().unwrap();
+    let (report, _) = run_script(&minority, &RunOptions::default());
+    assert_eq!(report.result.unwrap_err().name, "majority serves");
+}
+
+#[test]
 fn repeated_write_of_a_session_is_one_operation() {
     let summary = pass(&read("late-retry")).result.unwrap();
     assert_eq!((summary.operations, summary.definite), (4, 4));
@@ -154,6 +166,7 @@ fn invalid_line_is_rejected_with_its_number() {
         ("n0 receives write 0 of c1, oldest 0:", "unknown step \"\""),
         ("n0 receives write 0 of c1, oldest 0: delete x/a if absent", "unknown step"),
         ("n0 receives write 0 of c1, oldest 0: delete x/a and delete y/a", "several keyspaces"),
+        ("faults end for n0, n3", "no node n3"),
         ("time passes -1", "invalid number \"-1\""),
     ] {
         let error = format!("nodes 3 voters 3\n\n{line} # comment").parse::<Script>().unwrap_err();

@@ -57,6 +57,8 @@ pub(crate) struct RaftMember {
     pub(crate) leader_since_us: u64,
     /// Milliseconds by which a script sets the monotonic clock back while the node starts a request.
     pub backdating_ms: u8,
+    /// Election priority that a script gives the node, or None for that of the plan.
+    pub(crate) scripted_priority: Option<i64>,
 
     /// True if the simulated operator wants the node to be a member of the cluster.
     pub should_be_member: bool,

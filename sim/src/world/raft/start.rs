@@ -182,10 +182,11 @@ impl RaftPart<'_> {
         self.run.cancel_scheduled_events(index);
         let seed = self.rng_for_node_start(index).next();
         let now = self.hosts[index].now(self.run.now_us);
-        let node = Node::new(identity, self.run.plan.options_of(index), recovered, seed, now)
-            .map_err(|error| {
-                start_violation(&format!("{} does not start: {error}", NodeName(index)))
-            })?;
+        let mut options = self.run.plan.options_of(index);
+        options.priority = self.hosts[index].raft.scripted_priority.unwrap_or(options.priority);
+        let node = Node::new(identity, options, recovered, seed, now).map_err(|error| {
+            start_violation(&format!("{} does not start: {error}", NodeName(index)))
+        })?;
 
         self.hosts[index].install_node(node, storage);
         self.maybe_upgrade(index, seed);

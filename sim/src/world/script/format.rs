@@ -33,7 +33,7 @@ pub struct Script {
     pub(super) lines: Vec<(u32, Line)>,
 }
 
-/// Event of a script. The first field is the node, except in `TimePasses` and `Storage`.
+/// Event of a script. The first field is the node, except in the last three variants.
 #[derive(Clone, Debug)]
 pub(super) enum Line {
     TimesOut(u8),
@@ -42,12 +42,16 @@ pub(super) enum Line {
     Requests(u8, Operation),
     Syncs(u8),
     SavesSnapshot(u8),
+    SavesSnapshotForFollower(u8),
+    HasPriority(u8, i64),
     Crashes(u8),
     Recovers(u8),
     Clock(u8, i32),
     Backdates(u8, u8),
     LoadsDamagedSnapshots(u8),
     TimePasses(u32),
+    /// The faults end for these nodes.
+    FaultsEnd(Vec<u8>),
     Storage(StorageEvent),
 }
 
@@ -132,6 +136,13 @@ impl Script {
         if let ["time", "passes", ms] = words {
             return Ok(Line::TimePasses(parse_number(ms)?));
         }
+        if let ["faults", "end", "for", names @ ..] = words
+            && !names.is_empty()
+            && self.segment_bytes.is_none()
+        {
+            let nodes = names.iter().map(|name| self.parse_node(name));
+            return Ok(Line::FaultsEnd(nodes.collect::<Result<_, _>>()?));
+        }
         let node = self.parse_node(words[0])?;
         if self.segment_bytes.is_some() {
             return storage::parse(&words[1..]).map(Line::Storage);
@@ -157,6 +168,10 @@ impl Script {
             }
             ["syncs"] => Line::Syncs(node),
             ["saves", "a", "snapshot"] => Line::SavesSnapshot(node),
+            ["saves", "a", "snapshot", "for", "a", "follower"] => {
+                Line::SavesSnapshotForFollower(node)
+            }
+            ["has", "priority", priority] => Line::HasPriority(node, parse_number(priority)?),
             ["crashes"] => Line::Crashes(node),
             ["recovers"] if self.nodes == 1 => Line::Recovers(node),
             ["clock", error_ms] => Line::Clock(node, parse_number(error_ms)?),
@@ -165,11 +180,12 @@ impl Script {
             unknown => {
                 return Err(format!(
                     "unknown event {:?}; use times out, ticks, receives KIND NUMBER from NODE, \
-                     puts VALUE [ttl MS], reads, changes VERB NODE, syncs, saves a snapshot, \
-                     crashes, recovers (with one node), clock MS, backdates requests by MS, loads \
-                     damaged snapshots, advances log time, gets KEY, lists KEYSPACE limit NUMBER \
-                     [after KEY], watches KEYSPACE, opens a session for CLIENT, opens NUMBER \
-                     sessions or receives write NUMBER of CLIENT, oldest NUMBER: STEPS",
+                     puts VALUE [ttl MS], reads, changes VERB NODE, syncs, saves a snapshot [for a \
+                     follower], has priority NUMBER, crashes, recovers (with one node), clock MS, \
+                     backdates requests by MS, loads damaged snapshots, advances log time, gets \
+                     KEY, lists KEYSPACE limit NUMBER [after KEY], watches KEYSPACE, opens a \
+                     session for CLIENT, opens NUMBER sessions or receives write NUMBER of CLIENT, \
+                     oldest NUMBER: STEPS",
                     unknown.join(" ")
                 ));
             }

@@ -21,10 +21,13 @@
 //! | `n0 changes promote n3, remove n2` | a client changes the membership; also `add` and `demote` |
 //! | `n0 syncs` | the disk of n0 completes all writes, also those that n0 requests meanwhile |
 //! | `n0 saves a snapshot` | n0 saves the snapshot that it has taken, and compacts its log |
+//! | `n0 saves a snapshot for a follower` | the same, in a script whose nodes take no snapshot after each entry |
+//! | `n0 has priority 1` | n0 has this election priority in the whole script; the default is 0 |
 //! | `n0 crashes` | n0 loses power and all unsynced writes, and restarts |
 //! | `n0 recovers` | the only node starts a new cluster from its disk, with a new epoch |
 //! | `n0 clock -5000` | the wall clock of n0 is 5000 ms behind the true time from now on |
 //! | `time passes 300` | all clocks advance by 300 ms, without ticks |
+//! | `faults end for n0, n2` | these nodes run by themselves, without the others and without earlier messages, and must serve within ten election timeouts |
 //!
 //! `STEPS` is a step such as `put main/a 7 ttl 500 if absent`, `delete main/a if version 1-2` or
 //! `check main/b if absent`. Several steps joined by `and` are a transaction. `version 1-2` is
@@ -44,8 +47,8 @@
 //! that a leader sends heartbeats at each tick. If a script contains `saves a snapshot`, the nodes take
 //! a snapshot after each entry, and only that line saves it.
 //!
-//! Nothing happens by itself: there are no timers, random faults or healing. The world checks its
-//! invariants after each event, and the clients' history at the end. A script ends early at a
+//! Except in `faults end`, nothing happens by itself: there are no timers or random faults. The world
+//! checks its invariants after each event, and the clients' history at the end. A script ends early at a
 //! message that was never sent. In traces and reports, the step of an event is its line number.
 //!
 //! # Storage scripts
@@ -70,6 +73,7 @@
 //! leaves a gap in the log.
 
 mod format;
+mod healing;
 mod requests;
 mod storage;
 
@@ -79,7 +83,7 @@ pub(crate) use requests::{Operation, SessionWrite};
 use std::num::ParseIntError;
 use std::str::FromStr;
 
-use plimsoll::raft::{Envelope, Options};
+use plimsoll::raft::{Envelope, Options, RequestId};
 
 use super::World;
 use super::events::{Event, HostIndex, Packet, ProcessEvent, RaftEvent, RaftProcessEvent};
@@ -137,8 +141,10 @@ pub(crate) struct Player {
     sent: Vec<Envelope>,
     /// Disk operations that wait for the line `syncs`, each with its node.
     disk_operations: Vec<(HostIndex, Event)>,
-    /// True if the script contains `saves a snapshot`. The line `syncs` then saves no snapshots.
+    /// True if the script has lines that save snapshots. The line `syncs` then saves none.
     has_snapshot_lines: bool,
+    /// The requests so far that change the membership.
+    membership_changes: Vec<RequestId>,
     storage: ScriptedStorage,
     /// Message that explains why the script has ended early, or None.
     pub early_end: Option<String>,
@@ -147,7 +153,18 @@ pub(crate) struct Player {
 impl Player {
     /// Runs a script in a new world, and checks the clients' history.
     pub fn play(&mut self, script: &Script, world: &mut World) -> Result<Summary, Violation> {
-        self.has_snapshot_lines = script.saves_snapshots();
+        // Some lines affect the whole run.
+        for (_, line) in &script.lines {
+            match *line {
+                Line::SavesSnapshot(_) | Line::SavesSnapshotForFollower(_) => {
+                    self.has_snapshot_lines = true;
+                }
+                Line::HasPriority(node, priority) => {
+                    world.hosts[node].raft.scripted_priority = Some(priority);
+                }
+                _ => {}
+            }
+        }
         if script.segment_bytes.is_some() {
             self.storage = ScriptedStorage::new(&mut world.raft_part());
         } else {
@@ -182,13 +199,18 @@ impl Player {
                     self.sync(node, world)?;
                 }
             }
-            Line::Requests(..) => {
+            Line::Requests(_, ref operation) => {
                 self.handle(RaftEvent::WorkloadTimer { token: number }.into(), world)?;
+                if matches!(operation, Operation::Change(_)) {
+                    self.membership_changes.push(RequestId(world.run.request_count));
+                }
             }
             Line::Syncs(node) => self.sync(node, world)?,
-            Line::SavesSnapshot(node) => {
+            Line::SavesSnapshot(node) | Line::SavesSnapshotForFollower(node) => {
                 self.handle_at(node, RaftProcessEvent::SaveSnapshot, world)?
             }
+            Line::HasPriority(..) => {}
+            Line::FaultsEnd(ref healthy) => self.run_without_faults(healthy, world)?,
             Line::Crashes(node) => {
                 world.run.coverage.count_fault(FaultKind::Crash);
                 world.raft_part().stop_node(node)?;
