@@ -23,6 +23,7 @@ use crate::lock::LockModel;
 use crate::log_time::LogTimeModel;
 use crate::lww_map::LwwMapModel;
 use crate::membership::MembershipModel;
+use crate::progress::ProgressModel;
 use crate::raft::RaftModel;
 use crate::read_index::ReadIndexModel;
 use crate::recovery::RecoveryModel;
@@ -42,6 +43,7 @@ const GROUPS: &[Group] = &[
     Group::of::<RaftModel>(),
     Group::of::<ReadIndexModel>(),
     Group::of::<MembershipModel>(),
+    Group::of::<ProgressModel>(),
     Group::of::<RecoveryModel>(),
     Group::of::<LockModel>(),
     Group::of::<LogTimeModel>(),

@@ -37,6 +37,7 @@ cfg_if::cfg_if! {
         mod mutant;
         mod old_names;
         mod page;
+        pub mod progress;
         pub mod raft;
         #[doc(hidden)]
         pub mod supervisor;

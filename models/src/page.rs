@@ -5,6 +5,7 @@
 use plimsoll::explain::{Bar, Contradiction, Event, Page};
 
 use crate::group::ModelGroup;
+use crate::membership::MembershipModel;
 use crate::raft::RaftModel;
 use crate::search::Violation;
 
@@ -46,7 +47,8 @@ pub fn draw<G: ModelGroup>(
     };
 
     // The Raft models end with what is wrong. The others end with the invariant, after the step.
-    let mut invariants = G::INVARIANTS.iter().chain(RaftModel::INVARIANTS);
+    let mut invariants =
+        G::INVARIANTS.iter().chain(RaftModel::INVARIANTS).chain(MembershipModel::INVARIANTS);
     let meaning = invariants.find(|it| it.name == violation.invariant).map_or("", |it| it.meaning);
     let mut notes: Vec<_> =
         lines.iter().filter(|line| event(line).is_none()).map(|it| it.trim().to_owned()).collect();

@@ -13,6 +13,7 @@ use plimsoll_models::lock::LockModel;
 use plimsoll_models::log_time::LogTimeModel;
 use plimsoll_models::lww_map::LwwMapModel;
 use plimsoll_models::membership::MembershipModel;
+use plimsoll_models::progress::ProgressModel;
 use plimsoll_models::raft::RaftModel;
 use plimsoll_models::read_index::ReadIndexModel;
 use plimsoll_models::recovery::RecoveryModel;
@@ -29,7 +30,7 @@ struct EngineModel {
     mutants: Vec<(&'static str, &'static str, usize)>,
 }
 
-fn engine_models() -> [EngineModel; 8] {
+fn engine_models() -> [EngineModel; 9] {
     fn describe<G: ModelGroup>() -> EngineModel {
         EngineModel {
             invariants: G::INVARIANTS.iter().map(|invariant| invariant.name).collect(),
@@ -42,6 +43,7 @@ fn engine_models() -> [EngineModel; 8] {
         describe::<RaftModel>(),
         describe::<ReadIndexModel>(),
         describe::<MembershipModel>(),
+        describe::<ProgressModel>(),
         describe::<RecoveryModel>(),
         describe::<LockModel>(),
         describe::<LogTimeModel>(),

@@ -86,7 +86,7 @@ impl Bounds {
         })
     }
 
-    fn validate(self) -> Result<Self, String> {
+    pub(crate) fn validate(self) -> Result<Self, String> {
         for (name, value, allowed) in [
             ("messages", self.messages, 1..=MESSAGES_MAX),
             ("leader", self.leader, 0..=1),
@@ -105,6 +105,37 @@ impl Bounds {
             return Err("promotions=1: a learner needs a leader; add leader=1".to_owned());
         }
         Ok(self)
+    }
+}
+
+/// The size of a search: the public [`Bounds`], and the settings that only some models have.
+///
+/// Programs build `Bounds` field by field, so a new setting goes here.
+#[derive(Clone, Copy, Debug)]
+pub struct Setup {
+    pub bounds: Bounds,
+    /// Number of nodes that start with an empty disk and outside the cluster: n2, and then n1.
+    pub joins: u8,
+    /// Number of requests to promote a node that has joined.
+    pub promotions_after_join: u8,
+    /// True if n0 has a higher election priority than the other nodes.
+    pub has_priorities: bool,
+}
+
+impl Setup {
+    /// Returns the number of nodes in the first snapshot. The others have higher numbers.
+    pub const fn founder_count(&self) -> u8 {
+        self.bounds.node_count() - self.joins
+    }
+
+    pub const fn priority_of(&self, node: u8) -> i64 {
+        if self.has_priorities && node == 0 { 1 } else { 0 }
+    }
+}
+
+impl From<Bounds> for Setup {
+    fn from(bounds: Bounds) -> Self {
+        Self { bounds, joins: 0, promotions_after_join: 0, has_priorities: false }
     }
 }
 

@@ -10,7 +10,8 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 
-use super::bounds::Bounds;
+use super::bounds::{Bounds, Setup};
+use super::entry::node_index;
 use super::input::{ClientRequest, Input, Message};
 use super::member::{Member, Step, StepCache};
 use super::state::{Cluster, EventCounts, State};
@@ -33,8 +34,9 @@ pub struct Effect {
 }
 
 /// Returns the state in which the search starts, and the events that have led to it.
-pub fn start(cache: &StepCache, bounds: &Bounds) -> (State, Vec<Event>) {
-    let mut state = State { cluster: Arc::new(Cluster::new(cache, bounds)), network: Vec::new() };
+pub fn start(cache: &StepCache) -> (State, Vec<Event>) {
+    let bounds = &cache.setup.bounds;
+    let mut state = State { cluster: Arc::new(Cluster::new(cache)), network: Vec::new() };
     let election = (bounds.leader > 0).then_some(Input::Timeout);
     let demotion = (bounds.promotions > 0).then_some(Input::Request(ClientRequest::Demote));
 
@@ -62,16 +64,13 @@ pub fn start(cache: &StepCache, bounds: &Bounds) -> (State, Vec<Event>) {
     (state, events)
 }
 
-pub fn add_possible_events(
-    cache: &StepCache,
-    bounds: &Bounds,
-    state: &State,
-    events: &mut Vec<Event>,
-) {
+pub fn add_possible_events(cache: &StepCache, state: &State, events: &mut Vec<Event>) {
+    let bounds = &cache.setup.bounds;
     let counts = state.cluster.counts;
     let mut add = |steps| add_each_loss(Effect::new(cache, state, steps), bounds, events);
     for member in state.cluster.members.iter().filter(|member| member.failure.is_none()) {
-        for input in possible_inputs(bounds, state, member) {
+        let joins = requests_for_joins(&cache.setup, counts, member);
+        for input in possible_inputs(bounds, state, member).chain(joins) {
             let step = cache.step(member, input);
             if !step.has_effect() || has_too_many_puts(bounds, &state.cluster, &step.after) {
                 continue;
@@ -124,6 +123,23 @@ fn possible_inputs(bounds: &Bounds, state: &State, member: &Member) -> impl Iter
     let arriving = state.network.iter().filter(|message| message.receiver() == member.index);
     let deliveries = arriving.cloned().map(Input::Receive);
     deliveries.chain(local_inputs.into_iter().filter_map(|(input, may)| may.then_some(input)))
+}
+
+/// Returns the requests by which a leader adds the next node, or promotes one of its learners.
+fn requests_for_joins(setup: &Setup, counts: EventCounts, member: &Member) -> Vec<Input> {
+    let mut requests = Vec::new();
+    if !member.is_leader() {
+        return requests;
+    }
+    if counts.joins < setup.joins {
+        requests.push(Input::Request(ClientRequest::Add(setup.founder_count() + counts.joins)));
+    }
+    if counts.promotions_after_join < setup.promotions_after_join {
+        for learner in &member.status.learners {
+            requests.push(Input::Request(ClientRequest::Promote(node_index(*learner))));
+        }
+    }
+    requests
 }
 
 /// Adds one event for each choice of the messages that fit into the network.

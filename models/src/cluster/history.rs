@@ -71,7 +71,7 @@ pub struct FinishedRead {
 }
 
 impl History {
-    pub fn new(node_count: u8) -> Self {
+    pub fn new(founder_count: u8) -> Self {
         let machine = StateMachine::with_log_time(EPOCH, START_TIME);
         Self {
             leaders: BTreeSet::new(),
@@ -81,7 +81,7 @@ impl History {
             finished_index: 0,
             waiting_reads: BTreeMap::new(),
             reads: BTreeSet::new(),
-            first_voters: Voters { current: (0..node_count).collect(), ..Voters::default() },
+            first_voters: Voters { current: (0..founder_count).collect(), ..Voters::default() },
             first_digest: machine.digest(),
             machine,
         }
@@ -169,7 +169,10 @@ impl History {
                 let began_after_a_put = seen_index > 0;
                 self.reads.insert(FinishedRead { node, began_after_a_put, missed_index });
             }
-            ClientRequest::Demote | ClientRequest::Change => return,
+            ClientRequest::Demote
+            | ClientRequest::Change
+            | ClientRequest::Add(_)
+            | ClientRequest::Promote(_) => return,
         }
 
         // Only puts change what a read returns, so find the last put that the client has seen.

@@ -1,7 +1,7 @@
 //! Runs one of the engine's Raft nodes with a disk in memory, as the production driver does.
 //!
-//! The clocks stand still, so no request reaches its deadline. A write becomes durable only with
-//! the input [`Input::Sync`].
+//! The clocks stand still during the search, and no request has a deadline. A write becomes durable
+//! only with the input [`Input::Sync`].
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use plimsoll::raft::{
 use plimsoll::storage::Recovered;
 use plimsoll::value::{Encoded, Value};
 
-use super::bounds::{Bounds, VOTERS};
-use super::entry::{NodeIndex, raft_id};
+use super::bounds::{Bounds, Setup, VOTERS};
+use super::entry::{NodeIndex, node_index, raft_id};
 use super::input::{ClientRequest, Input, Message, Output};
 
 const CLUSTER: ClusterId = ClusterId(1);
@@ -51,34 +51,37 @@ pub struct Host {
     pub removal_notice: RemovalNotice,
     /// The requests since the last start. The position of a request is its id.
     requests: Vec<ClientRequest>,
+    /// Those of the requests that have no response yet.
+    pub waiting: Vec<ClientRequest>,
     pub identity: Identity,
     observer: Observer,
     now: Now,
-    bounds: Bounds,
+    setup: Setup,
 }
 
 impl Host {
-    /// Starts a node of a new cluster, in which all nodes are voters.
-    pub fn new(index: NodeIndex, bounds: Bounds) -> (Self, Output) {
-        let member =
-            |node| Member { id: raft_id(node), name: format!("n{node}"), address: String::new() };
-        let members: Vec<_> = (0..bounds.node_count()).map(member).collect();
-        let snapshot = first_snapshot(CLUSTER, EPOCH, START_TIME, &members);
-        let durable = Recovered { snapshot: Some(snapshot), ..Recovered::default() };
+    /// Starts a node of a new cluster, in which all founders are voters. Other nodes have an empty disk.
+    pub fn new(index: NodeIndex, setup: Setup) -> (Self, Output) {
+        let mut durable = Recovered::default();
+        if index < setup.founder_count() {
+            let founders: Vec<_> = (0..setup.founder_count()).map(member).collect();
+            durable.snapshot = Some(first_snapshot(CLUSTER, EPOCH, START_TIME, &founders));
+        }
 
-        let has_wrong_clock = bounds.wrong_clocks > 0 && index == WRONG_CLOCK_NODE;
+        let has_wrong_clock = setup.bounds.wrong_clocks > 0 && index == WRONG_CLOCK_NODE;
         let wall = CORRECT_TIME.after(if has_wrong_clock { WRONG_CLOCK_AHEAD_MS } else { 0 });
         let identity =
             Identity { id: raft_id(index), start: 1, cluster: Some(CLUSTER), pledge: None };
-        let mut host = Self::start(identity, durable, Now { monotonic_ms: 0, wall }, bounds);
+        let mut host = Self::start(identity, durable, Now { monotonic_ms: 0, wall }, setup);
         let mut output = Output::default();
         host.collect(&mut output);
         (host, output)
     }
 
-    fn start(identity: Identity, durable: Recovered, now: Now, bounds: Bounds) -> Self {
-        let mut options = Options { heartbeat_ticks: 1, ..Options::default() };
-        if bounds.snapshots > 0 {
+    fn start(identity: Identity, durable: Recovered, now: Now, setup: Setup) -> Self {
+        let priority = setup.priority_of(node_index(identity.id));
+        let mut options = Options { heartbeat_ticks: 1, priority, ..Options::default() };
+        if setup.bounds.snapshots > 0 {
             // The node takes a snapshot after each entry, and keeps no entry that it covers.
             options.log_bytes_max = 0;
         }
@@ -92,9 +95,10 @@ impl Host {
             snapshot_job: None,
             removal_notice: RemovalNotice::None,
             requests: Vec::new(),
+            waiting: Vec::new(),
             identity,
             now,
-            bounds,
+            setup,
         }
     }
 
@@ -109,11 +113,17 @@ impl Host {
             Input::Sync => self.sync(&mut output),
             Input::Crash => {
                 let identity = Identity { start: self.identity.start + 1, ..self.identity.clone() };
-                *self = Self::start(identity, self.durable.clone(), self.now, self.bounds);
+                *self = Self::start(identity, self.durable.clone(), self.now, self.setup);
             }
         }
         self.collect(&mut output);
         output
+    }
+
+    /// Advances the monotonic clock and the wall clock.
+    pub const fn advance_clocks(&mut self, ms: u64) {
+        self.now.monotonic_ms += ms;
+        self.now.wall.0 += ms;
     }
 
     /// Ticks until the node sends pre-votes or changes its role or term, for at most two election timeouts.
@@ -145,11 +155,18 @@ impl Host {
     fn start_request(&mut self, request: ClientRequest) {
         let id = RequestId(self.requests.len() as u64);
         self.requests.push(request);
+        self.waiting.push(request);
         let request = match request {
             ClientRequest::Put(value) => Request::Write(put_command(value)),
             ClientRequest::Read(_) => Request::Read,
             ClientRequest::Demote => Request::Change(vec![MemberChange::Demote(raft_id(LEARNER))]),
-            ClientRequest::Change => Request::Change(membership_change(&self.bounds)),
+            ClientRequest::Change => Request::Change(membership_change(&self.setup.bounds)),
+            ClientRequest::Add(node) => {
+                Request::Change(vec![MemberChange::AddLearner(member(node))])
+            }
+            ClientRequest::Promote(node) => {
+                Request::Change(vec![MemberChange::Promote(raft_id(node))])
+            }
         };
         self.observer.record_request(id, &request);
         let no_deadline = u64::MAX;
@@ -197,13 +214,15 @@ impl Host {
         }
         while let Some(response) = self.node.poll_response() {
             self.observer.record_response(&response);
+            let request = self.requests[response.request.0 as usize];
+            self.waiting.retain(|waiting| *waiting != request);
             if let Ok(
                 Success::Applied { index, .. }
                 | Success::Read { index }
                 | Success::Changed { index },
             ) = response.result
             {
-                output.responses.push((self.requests[response.request.0 as usize], index));
+                output.responses.push((request, index));
             }
         }
         while let Some(change) = self.node.poll_state_change() {
@@ -230,6 +249,10 @@ impl Host {
         self.snapshot_job.as_ref().map(SnapshotJob::encode).hash(&mut hasher);
         hasher.finish()
     }
+}
+
+fn member(node: NodeIndex) -> Member {
+    Member { id: raft_id(node), name: format!("n{node}"), address: String::new() }
 }
 
 fn put_command(value: u8) -> Command {

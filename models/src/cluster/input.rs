@@ -34,6 +34,10 @@ pub enum ClientRequest {
     Demote,
     /// The membership change that the bounds `promotions` and `removals` describe.
     Change,
+    /// Adds a node with an empty disk as a learner.
+    Add(NodeIndex),
+    /// Turns a node that has joined into a voter.
+    Promote(NodeIndex),
 }
 
 #[derive(Debug)]

@@ -1,5 +1,5 @@
 //! A cluster of the engine's own Raft nodes, on which the models [`crate::raft`],
-//! [`crate::read_index`] and [`crate::membership`] check their invariants.
+//! [`crate::read_index`], [`crate::membership`] and [`crate::progress`] check their invariants.
 //!
 //! | module | content |
 //! |---|---|
@@ -10,6 +10,7 @@
 //! | `events` | the events that can happen in a state |
 //! | `history` | the elections, commits and responses so far |
 //! | `abstraction` | checks each step against the rules of Raft in `plimsoll::raft::steps` |
+//! | `healing` | what happens after a state if no further fault occurs |
 //! | `bounds` | limits for the number of events |
 //! | `trace`, `script` | a counterexample for a reader, and for `cargo sim --replay` |
 //!
@@ -22,6 +23,7 @@ mod abstraction;
 mod bounds;
 mod entry;
 mod events;
+mod healing;
 mod history;
 mod host;
 mod input;
@@ -32,6 +34,7 @@ mod state;
 mod tests;
 mod trace;
 
+use std::borrow::Borrow;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
@@ -41,8 +44,10 @@ use crate::engine_bug::EngineBug;
 use crate::group::{Invariant, ModelGroup, MutantTest, NamedModel, event_between};
 use crate::search::RunMode;
 pub use bounds::Bounds;
+pub(crate) use bounds::{Setup, VOTERS};
 pub(crate) use entry::{Content, node_names};
 pub use events::Event;
+pub(crate) use healing::{Healing, Stall};
 pub(crate) use host::{CORRECT_TIME, RemovalNotice};
 use member::StepCache;
 pub use state::{Cluster, State};
@@ -97,7 +102,6 @@ pub(crate) const fn invariants_of<const N: usize>(checks: [Check; N]) -> [Invari
 /// A model of a Raft cluster that checks the invariants of the subject `S`.
 #[derive(Clone, Debug)]
 pub struct ClusterModel<S> {
-    bounds: Bounds,
     checks: Vec<Check>,
     steps: Arc<StepCache>,
     run_mode: RunMode,
@@ -111,26 +115,64 @@ pub(crate) const ALLOWED_STEPS: &str = "allowed steps";
 const CHECKS_MAX: usize = 12;
 
 impl<S: Subject> ClusterModel<S> {
-    /// One function for each position in `checks`, because a stateright property is a function
-    /// pointer, which cannot capture the position.
-    const CONDITIONS: [fn(&Self, &State) -> bool; CHECKS_MAX] = [
-        Self::holds::<0>,
-        Self::holds::<1>,
-        Self::holds::<2>,
-        Self::holds::<3>,
-        Self::holds::<4>,
-        Self::holds::<5>,
-        Self::holds::<6>,
-        Self::holds::<7>,
-        Self::holds::<8>,
-        Self::holds::<9>,
-        Self::holds::<10>,
-        Self::holds::<11>,
-    ];
+    /// Creates a model that checks all invariants of the subject, or only the named one.
+    ///
+    /// A bug often violates several invariants. Its test names one, to show that this invariant
+    /// finds the bug without the help of the others.
+    pub(crate) fn new(setup: Setup, bug: Option<EngineBug>, only_invariant: Option<&str>) -> Self {
+        let mut checks = S::checks();
+        if let Some(name) = only_invariant {
+            checks.retain(|check| check.invariant.name == name);
+        }
+        let has_abstraction = checks.iter().any(|check| check.invariant.name == ALLOWED_STEPS);
+        let steps = Arc::new(StepCache::new(setup, bug, has_abstraction));
+        Self { checks, steps, run_mode: RunMode::new_search(), subject: PhantomData }
+    }
 
-    fn holds<const POSITION: usize>(&self, state: &State) -> bool {
-        let Check { find_violation, .. } = self.checks[POSITION];
-        self.run_mode.hide_later_violations(find_violation(&state.cluster).is_none())
+    /// Returns the invariants as properties of this model, or of a model that contains it.
+    pub(crate) fn invariants<M>(&self) -> Vec<Property<M>>
+    where
+        M: Model<State = State> + Borrow<Self>,
+    {
+        // A stateright property is a function pointer, which cannot capture its position in `checks`.
+        let conditions: [fn(&M, &State) -> bool; CHECKS_MAX] = [
+            Self::holds::<M, 0>,
+            Self::holds::<M, 1>,
+            Self::holds::<M, 2>,
+            Self::holds::<M, 3>,
+            Self::holds::<M, 4>,
+            Self::holds::<M, 5>,
+            Self::holds::<M, 6>,
+            Self::holds::<M, 7>,
+            Self::holds::<M, 8>,
+            Self::holds::<M, 9>,
+            Self::holds::<M, 10>,
+            Self::holds::<M, 11>,
+        ];
+        let checks = self.checks.iter().enumerate();
+        checks
+            .map(|(position, check)| Property::always(check.invariant.name, conditions[position]))
+            .collect()
+    }
+
+    fn holds<M: Borrow<Self>, const POSITION: usize>(model: &M, state: &State) -> bool {
+        let model: &Self = model.borrow();
+        let Check { find_violation, .. } = model.checks[POSITION];
+        model.run_mode.hide_later_violations(find_violation(&state.cluster).is_none())
+    }
+
+    pub(crate) const fn run_mode(&self) -> &RunMode {
+        &self.run_mode
+    }
+
+    /// Returns the check of progress for the states of this model.
+    pub(crate) fn healing(&self) -> Healing {
+        Healing::new(Arc::clone(&self.steps))
+    }
+
+    /// Returns the lines of a counterexample, without the violated invariant.
+    pub(crate) fn numbered_lines(&self, states: &[State]) -> Vec<String> {
+        trace::numbered_lines(&self.steps.setup, &self.events_between(states))
     }
 
     fn events_between(&self, states: &[State]) -> Vec<Event> {
@@ -143,11 +185,11 @@ impl<S: Subject> Model for ClusterModel<S> {
     type Action = Event;
 
     fn init_states(&self) -> Vec<State> {
-        vec![events::start(&self.steps, &self.bounds).0]
+        vec![events::start(&self.steps).0]
     }
 
     fn actions(&self, state: &State, events: &mut Vec<Event>) {
-        events::add_possible_events(&self.steps, &self.bounds, state, events);
+        events::add_possible_events(&self.steps, state, events);
     }
 
     fn next_state(&self, _state: &State, event: Event) -> Option<State> {
@@ -155,10 +197,9 @@ impl<S: Subject> Model for ClusterModel<S> {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        let invariants = self.checks.iter().enumerate().map(|(position, check)| {
-            Property::always(check.invariant.name, Self::CONDITIONS[position])
-        });
-        invariants.chain(S::situations(&self.bounds)).collect()
+        let mut properties = self.invariants();
+        properties.extend(S::situations(&self.steps.setup.bounds));
+        properties
     }
 }
 
@@ -171,16 +212,7 @@ impl<S: Subject> ModelGroup for ClusterModel<S> {
     const MUTANTS: &'static [MutantTest<EngineBug, Bounds>] = S::MUTANTS;
 
     fn for_search(bug: Option<EngineBug>, bounds: Bounds) -> Self {
-        let mut checks = S::checks();
-
-        // A bug often violates several invariants. Check only the one that its test names, to show
-        // that this invariant finds the bug without the help of the others.
-        if let Some(bug) = bug {
-            checks.retain(|check| check.invariant.name == Self::mutant_test(bug).violates);
-        }
-        let has_abstraction = checks.iter().any(|check| check.invariant.name == ALLOWED_STEPS);
-        let steps = Arc::new(StepCache::new(bounds, bug, has_abstraction));
-        Self { bounds, checks, steps, run_mode: RunMode::new_search(), subject: PhantomData }
+        Self::new(bounds.into(), bug, bug.map(|bug| Self::mutant_test(bug).violates))
     }
 
     fn for_browser(&self) -> Self {
@@ -191,18 +223,18 @@ impl<S: Subject> ModelGroup for ClusterModel<S> {
         let last = &states.last().expect("a counterexample has a state").cluster;
         let check = self.checks.iter().find(|check| check.invariant.name == violated);
         let details = check.and_then(|check| (check.find_violation)(last));
-        let mut lines = trace::numbered_lines(&self.bounds, &self.events_between(states));
+        let mut lines = self.numbered_lines(states);
         lines.push(format!("      violates {violated:?}: {}", details.unwrap_or_default()));
         lines
     }
 
     fn changes(&self, states: &[State]) -> Vec<Vec<(String, String, String)>> {
-        trace::changes(&self.bounds, &states[0].cluster, &self.events_between(states))
+        trace::changes(&self.steps.setup.bounds, &states[0].cluster, &self.events_between(states))
     }
 
     fn script(&self, states: &[State]) -> Option<String> {
-        let (_, mut events) = events::start(&self.steps, &self.bounds);
+        let (_, mut events) = events::start(&self.steps);
         events.extend(self.events_between(states));
-        Some(script::write(&self.bounds, &events))
+        Some(script::write(&self.steps.setup, &events))
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use plimsoll::raft::MemberChange;
 
-use super::bounds::Bounds;
+use super::bounds::{Bounds, Setup};
 use super::entry::node_index;
 use super::events::Event;
 use super::host::{
@@ -13,8 +13,12 @@ use super::host::{
 use super::input::{ClientRequest, Input, Message};
 
 /// Returns the script for all events since the creation of the cluster.
-pub fn write(bounds: &Bounds, events: &[Event]) -> String {
-    let mut lines = vec![format!("nodes {0} voters {0}", bounds.node_count())];
+pub fn write(setup: &Setup, events: &[Event]) -> String {
+    let bounds = &setup.bounds;
+    let mut lines = vec![format!("nodes {} voters {}", bounds.node_count(), setup.founder_count())];
+    if setup.has_priorities {
+        lines.push(format!("n0 has priority {}", setup.priority_of(0)));
+    }
     if bounds.wrong_clocks > 0 {
         // A leader without the correct time uses that of the first snapshot, which must be older.
         lines.push(format!("time passes {}", CORRECT_TIME.0 - START_TIME.0));
@@ -30,6 +34,12 @@ pub fn write(bounds: &Bounds, events: &[Event]) -> String {
             }
             Input::Request(ClientRequest::Demote) => format!("changes demote n{LEARNER}"),
             Input::Request(ClientRequest::Change) => format!("changes {}", describe_change(bounds)),
+            Input::Request(ClientRequest::Add(node)) => format!("changes add n{node}"),
+            Input::Request(ClientRequest::Promote(node)) => format!("changes promote n{node}"),
+            // The plain line would make the simulator's nodes take a snapshot after each entry.
+            Input::SaveSnapshot if bounds.snapshots == 0 => {
+                "saves a snapshot for a follower".to_owned()
+            }
             input => input.to_string(),
         };
         lines.push(format!("n{} {action}", step.after.index));

@@ -5,7 +5,6 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use super::abstraction::Abstraction;
-use super::bounds::Bounds;
 use super::history::History;
 use super::input::{ClientRequest, Input, Message, hash_of};
 use super::member::{Member, Step, StepCache};
@@ -36,20 +35,22 @@ pub struct EventCounts {
     pub puts: u8,
     pub reads: u8,
     pub changes: u8,
+    pub joins: u8,
+    pub promotions_after_join: u8,
     pub crashes: u8,
     pub slow_syncs: u8,
 }
 
 impl Cluster {
-    pub(super) fn new(cache: &StepCache, bounds: &Bounds) -> Self {
+    pub(super) fn new(cache: &StepCache) -> Self {
         let mut members = Vec::new();
         let mut abstraction = Abstraction::initial();
-        for node in 0..bounds.node_count() {
+        for node in 0..cache.setup.bounds.node_count() {
             let (member, start) = cache.first_member(node);
             cache.take_abstract_steps(&mut abstraction, &start);
             members.push(member);
         }
-        let history = Arc::new(History::new(bounds.node_count()));
+        let history = Arc::new(History::new(cache.setup.founder_count()));
         Self {
             members,
             abstraction,
@@ -68,6 +69,8 @@ impl Cluster {
             Input::Request(ClientRequest::Put(_)) => self.counts.puts += 1,
             Input::Request(ClientRequest::Read(_)) => self.counts.reads += 1,
             Input::Request(ClientRequest::Change) => self.counts.changes += 1,
+            Input::Request(ClientRequest::Add(_)) => self.counts.joins += 1,
+            Input::Request(ClientRequest::Promote(_)) => self.counts.promotions_after_join += 1,
             Input::Crash => self.counts.crashes += 1,
             _ => {}
         }

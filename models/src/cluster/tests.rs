@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 use fastrand::Rng;
 
-use super::bounds::Bounds;
+use super::bounds::{Bounds, Setup};
 use super::events::{add_possible_events, start};
 use super::host::Host;
 use super::input::{Input, Output};
@@ -21,23 +21,30 @@ const TICKS_PER_WALK: usize = 8;
 
 #[test]
 fn rebuilt_node_reacts_like_a_long_lived_node() {
-    for bounds in [
-        "messages=3,timeouts=3,puts=2,crashes=1,slow-syncs=2,wrong-clocks=1",
-        "messages=3,leader=1,timeouts=2,puts=1,forwards=1,reads=2,crashes=1,slow-syncs=1",
-        "messages=3,leader=1,timeouts=1,puts=1,promotions=1,removals=1,snapshots=1,crashes=1",
-    ] {
-        let bounds: Bounds = bounds.parse().unwrap();
-        let cache = StepCache::new(bounds, None, true);
-        let shortcuts: usize = (0..WALKS).map(|seed| walk_at_random(&cache, &bounds, seed)).sum();
+    let parse = |text: &str| Setup::from(text.parse::<Bounds>().unwrap());
+    let mut setups = Vec::from(
+        [
+            "messages=3,timeouts=3,puts=2,crashes=1,slow-syncs=2,wrong-clocks=1",
+            "messages=3,leader=1,timeouts=2,puts=1,forwards=1,reads=2,crashes=1,slow-syncs=1",
+            "messages=3,leader=1,timeouts=1,puts=1,promotions=1,removals=1,snapshots=1,crashes=1",
+        ]
+        .map(parse),
+    );
+    let with_leader = parse("messages=3,leader=1,timeouts=1,puts=1,crashes=1");
+    setups.push(Setup { joins: 2, promotions_after_join: 2, ..with_leader });
+    setups.push(Setup { has_priorities: true, ..with_leader });
+    for setup in setups {
+        let cache = StepCache::new(setup, None, true);
+        let shortcuts: usize = (0..WALKS).map(|seed| walk_at_random(&cache, seed)).sum();
         assert!(shortcuts > 1_000, "only {shortcuts} steps compared nodes with different pasts");
     }
 }
 
 /// Returns the number of steps in which the running node had other inputs than the rebuilt one.
-fn walk_at_random(cache: &StepCache, bounds: &Bounds, seed: u64) -> usize {
+fn walk_at_random(cache: &StepCache, seed: u64) -> usize {
     let mut rng = Rng::with_seed(seed);
     let mut hosts: Vec<_> =
-        (0..bounds.node_count()).map(|node| Host::new(node, *bounds).0).collect();
+        (0..cache.setup.bounds.node_count()).map(|node| Host::new(node, cache.setup).0).collect();
     let mut inputs = vec![Vec::new(); hosts.len()];
     let mut shortcuts = 0;
     let mut compare = |step: &Step| {
@@ -53,12 +60,12 @@ fn walk_at_random(cache: &StepCache, bounds: &Bounds, seed: u64) -> usize {
         assert_eq!(hosts[node].fingerprint(), step.after.fingerprint, "seed {seed}");
     };
 
-    let (mut state, first_events) = start(cache, bounds);
+    let (mut state, first_events) = start(cache);
     first_events.iter().flat_map(|event| &event.effect.steps).for_each(|step| compare(step));
     let mut tick_count = 0;
     for _ in 0..EVENTS_PER_WALK {
         let mut events = Vec::new();
-        add_possible_events(cache, bounds, &state, &mut events);
+        add_possible_events(cache, &state, &mut events);
 
         // Prefer deliveries, because an election needs many of them in a row.
         let prefers_delivery = rng.u8(..5) > 0;

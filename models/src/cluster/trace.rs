@@ -4,7 +4,7 @@
 
 use plimsoll::raft::{Body, Role};
 
-use super::bounds::Bounds;
+use super::bounds::{Bounds, Setup, VOTERS};
 use super::entry::{Entry, node_index};
 use super::events::{Event, is_slow_sync};
 use super::host::{LEARNER, WRONG_CLOCK_NODE};
@@ -14,9 +14,9 @@ use super::script::describe_change;
 use super::state::Cluster;
 use crate::trace_format::step_line;
 
-pub fn numbered_lines(bounds: &Bounds, events: &[Event]) -> Vec<String> {
-    let sentences = events.iter().filter_map(|event| describe_event(bounds, event));
-    let numbered = [describe_start(bounds)].into_iter().chain(sentences).enumerate();
+pub fn numbered_lines(setup: &Setup, events: &[Event]) -> Vec<String> {
+    let sentences = events.iter().filter_map(|event| describe_event(&setup.bounds, event));
+    let numbered = [describe_start(setup)].into_iter().chain(sentences).enumerate();
     numbered.map(|(number, sentence)| step_line(number, &sentence)).collect()
 }
 
@@ -51,12 +51,17 @@ fn state_of(member: &Member) -> [(String, String, String); 6] {
     parts.map(|(name, value)| (format!("n{index}"), name.to_owned(), value))
 }
 
-fn describe_start(bounds: &Bounds) -> String {
-    let mut facts = vec![match bounds.leader {
-        0 => "n0, n1 and n2 are voters without a leader".to_owned(),
+fn describe_start(setup: &Setup) -> String {
+    let bounds = &setup.bounds;
+    let mut facts = vec![match setup.founder_count() {
+        _ if bounds.leader == 0 => "n0, n1 and n2 are voters without a leader".to_owned(),
+        1 => "n0 is the only voter, and leads in term 2".to_owned(),
+        2 => "n0 leads the voter n1 in term 2".to_owned(),
         _ => "n0 leads the voters n1 and n2 in term 2".to_owned(),
     }];
     facts.extend((bounds.promotions > 0).then(|| format!("n{LEARNER} is a learner")));
+    facts.extend((setup.founder_count()..VOTERS).map(|node| format!("n{node} has an empty disk")));
+    facts.extend(setup.has_priorities.then(|| "n0 has the highest priority".to_owned()));
     let wrong_clock = format!("the clock of n{WRONG_CLOCK_NODE} is an hour ahead");
     facts.extend((bounds.wrong_clocks > 0).then_some(wrong_clock));
     facts.join("; ")
@@ -97,6 +102,10 @@ fn describe_input(bounds: &Bounds, step: &Step) -> Option<String> {
         Input::Request(ClientRequest::Put(value)) => format!("receives put {value} from a client"),
         Input::Request(ClientRequest::Read(number)) => {
             format!("receives read {number} from a client")
+        }
+        Input::Request(ClientRequest::Add(node)) => format!("receives the request to add n{node}"),
+        Input::Request(ClientRequest::Promote(node)) => {
+            format!("receives the request to promote n{node}")
         }
         Input::Request(_) => format!("receives the request to {}", describe_change(bounds)),
         Input::SaveSnapshot => {
@@ -172,6 +181,9 @@ fn describe_responses(step: &Step) -> impl Iterator<Item = String> {
     step.output.responses.iter().map(|(request, index)| match request {
         ClientRequest::Put(value) => format!("acknowledges put {value}"),
         ClientRequest::Read(number) => format!("answers read {number} as of entry {index}"),
-        ClientRequest::Demote | ClientRequest::Change => "acknowledges the change".to_owned(),
+        ClientRequest::Demote
+        | ClientRequest::Change
+        | ClientRequest::Add(_)
+        | ClientRequest::Promote(_) => "acknowledges the change".to_owned(),
     })
 }

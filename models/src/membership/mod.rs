@@ -10,8 +10,8 @@
 //! applies it, not when it appends it. Meanwhile, nodes crash or elect a new leader, depending on the variant.
 //!
 //! # What is left out
-//! Everything that [`crate::raft`] leaves out, the removal of the leader, new nodes, and the rules by
-//! which a leader chooses changes by itself (`src/network/node/membership`).
+//! Everything that [`crate::raft`] leaves out, the removal of the leader, and the rules by which a
+//! leader chooses changes by itself (`src/network/node/membership`). [`crate::progress`] adds new nodes.
 //!
 //! # Bounds
 //! The search starts with an elected leader. `promotions` and `removals` describe the change; the

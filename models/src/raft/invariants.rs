@@ -78,8 +78,13 @@ fn leader_without_committed_entry(cluster: &Cluster) -> Option<String> {
 }
 
 fn different_state(cluster: &Cluster) -> Option<String> {
-    let mut members = cluster.members.iter();
-    let member = members.find(|it| it.digest != cluster.history.digest_at(it.status.applied))?;
+    // A node that joins has no state until it installs its first snapshot.
+    let mut members = cluster
+        .members
+        .iter()
+        .filter(|member| member.status.applied > 0 || member.durable.snapshot_index > 0);
+    let member =
+        members.find(|member| member.digest != cluster.history.digest_at(member.status.applied))?;
     let (node, applied) = (member.index, member.status.applied);
     Some(format!("the state of n{node} differs from the result of the log up to entry {applied}"))
 }
