@@ -14,7 +14,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser};
 
 use crate::check::{CheckOptions, SUITE, check_model, check_mutant};
 use crate::collection::TombstoneModel;
-use crate::conditional_write::ConditionalWriteModel;
+use crate::conditional_write::{ConditionalWriteModel, IncrementModel};
 use crate::engine_bug::EngineBug;
 use crate::exchange::ExchangeModel;
 use crate::group::{ModelGroup, MutantTest, NamedModel};
@@ -40,6 +40,7 @@ const EXIT_INVALID_ARGUMENTS: u8 = 2;
 
 const GROUPS: &[Group] = &[
     Group::of::<ConditionalWriteModel>(),
+    Group::of::<IncrementModel>(),
     Group::of::<RaftModel>(),
     Group::of::<ReadIndexModel>(),
     Group::of::<MembershipModel>(),

@@ -3,7 +3,9 @@
 
 mod support;
 
-use plimsoll_models::conditional_write::{Bounds, ConditionalWriteModel};
+use plimsoll_models::conditional_write::{
+    Bounds, ConditionalWriteModel, IncrementBounds, IncrementModel,
+};
 use support::{bounds, check_model};
 
 #[test]
@@ -24,6 +26,14 @@ fn small_models_hold_and_reach_their_situations() {
 }
 
 #[test]
+fn small_model_with_increments_holds_and_reaches_its_situations() {
+    let result =
+        check_model::<IncrementModel>(None, bounds("increments=2,writes=2,leases=1,ticks=1"));
+    assert_eq!(result.violation.map(|violation| violation.invariant), None);
+    assert_eq!(result.unreached_situations, [""; 0]);
+}
+
+#[test]
 fn unreachable_situation_is_reported() {
     // A conflict needs three writes: two versions, and a condition that names the older one.
     let result = check_model::<ConditionalWriteModel>(None, bounds("writes=2,conditions=1"));
@@ -34,6 +44,7 @@ fn unreachable_situation_is_reported() {
 fn impossible_bounds_are_rejected() {
     let texts = ["clients=0", "keys=0", "keys=4", "transactions=1", "damage=1", "puts=1"];
     support::assert_bounds_are_rejected::<Bounds>(&texts);
+    support::assert_bounds_are_rejected::<IncrementBounds>(&texts);
 }
 
 #[cfg(deliberate_bugs)]
@@ -72,7 +83,7 @@ mod mutants {
                 "writes=2,leases=1,deletes=1,ticks=1",
                 "w1 returns deleted; expected already absent",
             ),
-            ("restore-keeps-the-epoch", "clients=2,restores=1", "1-1 from both w0 and w1"),
+            ("restore-keeps-the-epoch", "clients=2,restores=1", "1-1 with the values 0 and 1"),
             ("restore-keeps-the-sessions", "restores=1", "version 2-2; expected session expired"),
             ("delete-takes-no-revision", "deletes=1", "the store is at revision 1; expected 2"),
             ("sessions-missing-from-the-snapshot", "snapshots=1", "a snapshot does not load"),

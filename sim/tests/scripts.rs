@@ -166,6 +166,8 @@ fn invalid_line_is_rejected_with_its_number() {
         ("n0 receives write 0 of c1, oldest 0:", "unknown step \"\""),
         ("n0 receives write 0 of c1, oldest 0: delete x/a if absent", "unknown step"),
         ("n0 receives write 0 of c1, oldest 0: delete x/a and delete y/a", "several keyspaces"),
+        ("n0 receives write 0 of c1, oldest 0: increment x/a 1 if absent", "unknown step"),
+        ("n0 receives write 0 of c1, oldest 0: increment x/a 1 and delete x/b", "of its own"),
         ("faults end for n0, n3", "no node n3"),
         ("time passes -1", "invalid number \"-1\""),
     ] {

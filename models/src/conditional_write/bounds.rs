@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use crate::group::parse_bounds;
 
-const NAMES: &str = "clients, keys, writes, conditions, leases, deletes, transactions, delays, \
+pub const NAMES: &str = "clients, keys, writes, conditions, leases, deletes, transactions, delays, \
     retries, duplicates, abandons, ticks, rewinds, removals, restores, evictions, snapshots or damage";
 
 /// The size of a model. Most fields limit how often an event happens in one run.
@@ -72,7 +72,7 @@ impl Bounds {
         damage: 0,
     };
 
-    fn field(&mut self, name: &str) -> Option<&mut u8> {
+    pub(super) fn field(&mut self, name: &str) -> Option<&mut u8> {
         Some(match name {
             "clients" => &mut self.clients,
             "keys" => &mut self.keys,
@@ -95,6 +95,17 @@ impl Bounds {
             _ => return None,
         })
     }
+
+    pub(super) fn validate(self) -> Result<Self, String> {
+        let problem = match self {
+            Self { clients: 0, .. } => "clients=0: set 1 or more",
+            Self { keys: 0 | 4.., .. } => "keys: the model has three keys; set 1 to 3",
+            Self { keys: 1, transactions: 1.., .. } => "transactions need two keys; set keys=2",
+            Self { snapshots: 0, damage: 1.., .. } => "damage needs a snapshot; set snapshots=1",
+            _ => return Ok(self),
+        };
+        Err(problem.to_owned())
+    }
 }
 
 impl FromStr for Bounds {
@@ -103,13 +114,6 @@ impl FromStr for Bounds {
     fn from_str(text: &str) -> Result<Self, String> {
         let mut bounds = Self::BASE;
         parse_bounds(text, NAMES, &mut bounds, Self::field)?;
-        let problem = match bounds {
-            Self { clients: 0, .. } => "clients=0: set 1 or more",
-            Self { keys: 0 | 4.., .. } => "keys: the model has three keys; set 1 to 3",
-            Self { keys: 1, transactions: 1.., .. } => "transactions need two keys; set keys=2",
-            Self { snapshots: 0, damage: 1.., .. } => "damage needs a snapshot; set snapshots=1",
-            _ => return Ok(bounds),
-        };
-        Err(problem.to_owned())
+        bounds.validate()
     }
 }

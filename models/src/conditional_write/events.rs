@@ -96,7 +96,25 @@ fn possible_writes(state: &State) -> Vec<Write> {
             writes.push(Write { steps, makes_room: true });
         }
     }
+    if state.increments_left > 0 {
+        let increments = (0..state.budget.keys.into()).flat_map(possible_increments);
+        writes.extend(increments.map(|step| Write { steps: vec![step], makes_room: false }));
+    }
     writes
+}
+
+/// Returns all increments of a key. Two of them can exceed either end of the range of integers.
+fn possible_increments(key: usize) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for by in [1, i64::MAX, i64::MIN] {
+        for has_ttl in [false, true] {
+            for keeps_deadline in [false, true] {
+                let kind = StepKind::Increment { by, has_ttl, keeps_deadline };
+                steps.push(Step { kind, key, condition: Condition::None });
+            }
+        }
+    }
+    steps
 }
 
 /// Returns all steps on a key. A condition may name any version that the key has ever had.
@@ -125,7 +143,7 @@ pub fn budget_after(mut budget: Bounds, event: &Event) -> Option<Bounds> {
             let is_conditional = write.steps.iter().any(|step| step.condition != Condition::None);
             spend(&mut budget.writes, true)?;
             spend(&mut budget.conditions, is_conditional)?;
-            spend(&mut budget.leases, has(StepKind::Lease))?;
+            spend(&mut budget.leases, write.steps.iter().any(|step| step.kind.has_ttl()))?;
             spend(&mut budget.deletes, has(StepKind::Delete))?;
             spend(&mut budget.transactions, write.is_transaction())?;
             spend(&mut budget.removals, write.makes_room)?;

@@ -92,7 +92,9 @@ fn check_versions(state: &State) -> Check {
             if version == other_version && value != other_value {
                 let (first, second) = (other_value.decode(), value.decode());
                 let version = words::version(*version);
-                return Err(format!("readers see {version} from both w{first:?} and w{second:?}"));
+                return Err(format!(
+                    "readers see {version} with the values {first:?} and {second:?}"
+                ));
             }
         }
     }

@@ -4,7 +4,7 @@
 //! Clients number their writes with the engine's `raft::ClientSession`, and may have several in flight.
 //! A write puts or deletes a key, or is a transaction on two keys. It can have a time to live, and can
 //! require that its key is absent or has a version. That version is any one that a get could have
-//! returned earlier, however long ago.
+//! returned earlier, however long ago. In [`IncrementModel`], clients also increment keys.
 //!
 //! The network loses, delays, reorders and repeats requests, and loses and delays responses. A client
 //! without a response retries, or gives up with an unknown outcome. The leader's clock advances and goes
@@ -47,6 +47,7 @@ mod bounds;
 mod catalogue;
 mod effects;
 mod events;
+mod increment;
 mod invariants;
 mod oracle;
 mod script;
@@ -57,6 +58,8 @@ mod trace;
 mod words;
 mod write;
 
+use std::borrow::Borrow;
+
 use stateright::{Model, Property};
 
 use crate::engine_bug::EngineBug;
@@ -65,6 +68,7 @@ use crate::search::RunMode;
 use crate::trace_format::step_line;
 pub use bounds::Bounds;
 use events::Event;
+pub use increment::{IncrementBounds, IncrementModel};
 use invariants::{APPLIED_ONCE, LINEARIZABLE, REVISIONS, SESSIONS, SNAPSHOTS, UNIQUE_VERSIONS};
 use state::State;
 
@@ -72,14 +76,38 @@ use state::State;
 #[derive(Clone, Debug)]
 pub struct ConditionalWriteModel {
     bug: Option<EngineBug>,
+    /// The invariant that the bug must violate, or None to check all invariants.
+    only_invariant: Option<&'static str>,
     bounds: Bounds,
+    /// Number of writes that may be increments.
+    increments: u8,
     run_mode: RunMode,
 }
 
 impl ConditionalWriteModel {
-    fn holds(&self, invariant: &str, state: &State) -> bool {
-        EngineBug::activate(self.bug);
-        self.run_mode.hide_later_violations(invariants::check(invariant, state).is_ok())
+    /// Returns the invariants and situations as properties of this model, or of a model that contains it.
+    fn properties_of<M: Model<State = State> + Borrow<Self>>(&self) -> Vec<Property<M>> {
+        let mut properties: Vec<Property<M>> = vec![
+            Property::always(LINEARIZABLE, |model, state| Self::holds(model, LINEARIZABLE, state)),
+            Property::always(UNIQUE_VERSIONS, |model, state| {
+                Self::holds(model, UNIQUE_VERSIONS, state)
+            }),
+            Property::always(APPLIED_ONCE, |model, state| Self::holds(model, APPLIED_ONCE, state)),
+            Property::always(SESSIONS, |model, state| Self::holds(model, SESSIONS, state)),
+            Property::always(REVISIONS, |model, state| Self::holds(model, REVISIONS, state)),
+            Property::always(SNAPSHOTS, |model, state| Self::holds(model, SNAPSHOTS, state)),
+        ];
+        match self.only_invariant {
+            Some(name) => properties.retain(|property| property.name == name),
+            None => properties.extend(situations::situations(self.bounds)),
+        }
+        properties
+    }
+
+    fn holds<M: Borrow<Self>>(model: &M, invariant: &str, state: &State) -> bool {
+        let model: &Self = model.borrow();
+        EngineBug::activate(model.bug);
+        model.run_mode.hide_later_violations(invariants::check(invariant, state).is_ok())
     }
 
     fn events_between(&self, states: &[State]) -> Vec<Event> {
@@ -94,7 +122,7 @@ impl Model for ConditionalWriteModel {
 
     fn init_states(&self) -> Vec<State> {
         EngineBug::activate(self.bug);
-        vec![State::new(self.bounds)]
+        vec![State::new(self.bounds, self.increments)]
     }
 
     fn actions(&self, state: &State, events: &mut Vec<Event>) {
@@ -107,19 +135,7 @@ impl Model for ConditionalWriteModel {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        let mut properties: Vec<Property<Self>> = vec![
-            Property::always(LINEARIZABLE, |model, state| model.holds(LINEARIZABLE, state)),
-            Property::always(UNIQUE_VERSIONS, |model, state| model.holds(UNIQUE_VERSIONS, state)),
-            Property::always(APPLIED_ONCE, |model, state| model.holds(APPLIED_ONCE, state)),
-            Property::always(SESSIONS, |model, state| model.holds(SESSIONS, state)),
-            Property::always(REVISIONS, |model, state| model.holds(REVISIONS, state)),
-            Property::always(SNAPSHOTS, |model, state| model.holds(SNAPSHOTS, state)),
-        ];
-        match self.bug {
-            Some(bug) => properties.retain(|it| it.name == Self::mutant_test(bug).violates),
-            None => properties.extend(situations::situations(self.bounds)),
-        }
-        properties
+        self.properties_of()
     }
 }
 
@@ -132,7 +148,8 @@ impl ModelGroup for ConditionalWriteModel {
     const MUTANTS: &'static [MutantTest<EngineBug, Bounds>] = catalogue::MUTANTS;
 
     fn for_search(bug: Option<EngineBug>, bounds: Bounds) -> Self {
-        Self { bug, bounds, run_mode: RunMode::new_search() }
+        let only_invariant = bug.map(|bug| Self::mutant_test(bug).violates);
+        Self { bug, only_invariant, bounds, increments: 0, run_mode: RunMode::new_search() }
     }
 
     fn for_browser(&self) -> Self {

@@ -5,7 +5,7 @@
 use std::hash::{Hash, Hasher};
 
 use plimsoll::check::spec::{Profile, Spec};
-use plimsoll::entry::OperationResult;
+use plimsoll::entry::{Entry, OperationResult};
 use plimsoll::kv::{SessionId, SessionStamp};
 use plimsoll::limits::CLIENT_SESSIONS_MAX;
 
@@ -59,8 +59,22 @@ impl Oracle {
             OperationResult::Checked => StepResult::Checked,
         };
         let (now, operations) = (self.spec.time(), write.operations(value));
-        match self.spec.commit(now, write.keyspace(), &operations, write.makes_room) {
-            Ok(results) => Response::Executed(results.into_iter().map(to_step_result).collect()),
+        let results = match write.increment() {
+            Some(increment) => {
+                self.spec.increment(now, &KEYS[write.steps[0].key], increment).map(|entry| {
+                    let sum = entry.value.as_integer().expect("a sum is an integer");
+                    let Entry { version, expires_at: deadline, .. } = entry;
+                    vec![StepResult::Incremented { sum, version, deadline }]
+                })
+            }
+            None => {
+                let results =
+                    self.spec.commit(now, write.keyspace(), &operations, write.makes_room);
+                results.map(|results| results.into_iter().map(to_step_result).collect())
+            }
+        };
+        match results {
+            Ok(results) => Response::Executed(results),
             Err(rejection) => Response::ConditionFailed {
                 kind: rejection.kind,
                 current: rejection.current,

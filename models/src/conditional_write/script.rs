@@ -116,6 +116,11 @@ fn step_words(step: &Step, value: usize) -> String {
         StepKind::Lease => format!("put {keyspace}/{key} {value} ttl 1"),
         StepKind::Delete => format!("delete {keyspace}/{key}"),
         StepKind::Check => format!("check {keyspace}/{key}"),
+        StepKind::Increment { by, has_ttl, keeps_deadline } => {
+            let ttl = if has_ttl { " ttl 1" } else { "" };
+            let deadline = if keeps_deadline { " keeping the deadline" } else { "" };
+            format!("increment {keyspace}/{key} {by}{ttl}{deadline}")
+        }
     };
     match step.condition {
         Condition::None => action,

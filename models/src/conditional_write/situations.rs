@@ -63,6 +63,6 @@ fn has_response(state: &State, is_match: fn(&Response) -> bool) -> bool {
     responses(state).any(|(_, response, _)| is_match(response))
 }
 
-fn has_applied_call(state: &State, is_match: fn(&Call) -> bool) -> bool {
+pub fn has_applied_call(state: &State, is_match: fn(&Call) -> bool) -> bool {
     state.calls.iter().any(|call| call.applied_count() == 1 && is_match(call))
 }

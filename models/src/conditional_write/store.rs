@@ -4,13 +4,12 @@ use std::hash::{Hash, Hasher};
 
 use plimsoll::check::spec::FullKey;
 use plimsoll::clock::UnixMillis;
-use plimsoll::entry::{Entry, Key, Operation, PutOptions};
+use plimsoll::entry::{Entry, Key};
 use plimsoll::error::ErrorKind;
 use plimsoll::kv::{
-    self, Action, Command, CommandResult, KeyRef, QualifiedKey, Record, RejectionReason,
-    SessionStamp, StateMachine, WriteResult,
+    Action, Command, CommandResult, KeyRef, Record, RejectionReason, SessionStamp, StateMachine,
+    WriteResult,
 };
-use plimsoll::value::Encoded;
 
 use super::write::{Response, StepResult, Write};
 
@@ -48,7 +47,7 @@ impl Store {
         write: &Write,
         value: usize,
     ) -> Response {
-        let command = Command { session: Some(stamp), action: to_action(write, value) };
+        let command = Command { session: Some(stamp), action: write.to_action(value) };
         to_response(self.apply(now, &command))
     }
 
@@ -68,27 +67,10 @@ pub fn to_entry(key: Key, record: &Record) -> Entry {
     Entry { key, value: value.decode(), version: *version, expires_at: *deadline }
 }
 
-fn to_action(write: &Write, value: usize) -> Action {
-    let to_write = |operation: Operation| {
-        let key = QualifiedKey::new(write.keyspace(), operation.key());
-        match operation {
-            Operation::Put { value, options: PutOptions { ttl, condition }, .. } => {
-                let value = Encoded::new(&value).expect("a number is a valid value");
-                kv::Write::Put { key, value, ttl, condition }
-            }
-            Operation::Delete { if_version, .. } => kv::Write::Delete { key, if_version },
-            Operation::Check { condition, .. } => kv::Write::Check { key, condition },
-        }
-    };
-    let mut writes: Vec<_> = write.operations(value).into_iter().map(to_write).collect();
-    if write.is_transaction() {
-        Action::Transact { writes, make_room: write.makes_room }
-    } else {
-        Action::Write { write: writes.remove(0), make_room: write.makes_room }
-    }
-}
-
 fn to_response(result: CommandResult) -> Response {
+    if let Some((WriteResult::Put { version, deadline }, sum)) = result.sum() {
+        return Response::Executed(vec![StepResult::Incremented { sum, version, deadline }]);
+    }
     let to_step_result = |result| match result {
         WriteResult::Put { version, deadline } => StepResult::Put(version, deadline),
         WriteResult::Deleted(was_present) => StepResult::Deleted(was_present),

@@ -12,7 +12,7 @@ pub fn version(version: Version) -> String {
     format!("version {}", version.to_string().trim_start_matches('0'))
 }
 
-/// Formats an entry. Its value is the number of the write that stored it.
+/// Formats an entry. Its value is the number of the put that stored it, or a sum.
 pub fn entry(entry: &Entry) -> String {
     format!("{} = {:?} with {}", entry.key, entry.value, lifetime(entry.version, entry.expires_at))
 }
@@ -35,6 +35,11 @@ impl Display for Write {
                 StepKind::Lease => format!("put {key} for 1 ms"),
                 StepKind::Delete => format!("delete {key}"),
                 StepKind::Check => format!("keep {key}"),
+                StepKind::Increment { by, has_ttl, keeps_deadline } => {
+                    let ttl = if has_ttl { " for 1 ms" } else { "" };
+                    let deadline = if keeps_deadline { ", keeping its deadline" } else { "" };
+                    format!("add {by} to {key}{ttl}{deadline}")
+                }
             };
             match step.condition {
                 Condition::None => action,
@@ -54,6 +59,9 @@ impl Display for Response {
             StepResult::Deleted(true) => "deleted".to_owned(),
             StepResult::Deleted(false) => "already absent".to_owned(),
             StepResult::Checked => "kept".to_owned(),
+            StepResult::Incremented { sum, version, deadline } => {
+                format!("{sum} with {}", lifetime(version, deadline))
+            }
         };
         match self {
             Self::Executed(results) => f.write_str(&list(results.iter().map(result))),

@@ -7,6 +7,8 @@ use plimsoll::clock::UnixMillis;
 use plimsoll::entry::{Condition, Key, Operation, PutOptions, Ttl, Version};
 use plimsoll::error::ErrorKind;
 use plimsoll::keyspace::Keyspace;
+use plimsoll::kv::{self, Action, Increment, QualifiedKey};
+use plimsoll::value::Encoded;
 
 /// All keys. The third one is in another keyspace, which listings of the first must not show.
 pub static KEYS: LazyLock<[FullKey; 3]> = LazyLock::new(|| {
@@ -40,6 +42,20 @@ pub enum StepKind {
     Delete,
     /// A step of a transaction that only tests its condition.
     Check,
+    /// Adds to the integer of the key. It has no condition, and is never part of a transaction.
+    Increment {
+        by: i64,
+        /// True if the sum expires after one millisecond, unless it keeps a deadline.
+        has_ttl: bool,
+        /// True if a key that is present keeps its deadline, or its lack of one.
+        keeps_deadline: bool,
+    },
+}
+
+impl StepKind {
+    pub const fn has_ttl(self) -> bool {
+        matches!(self, Self::Lease | Self::Increment { has_ttl: true, .. })
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -55,6 +71,7 @@ pub enum StepResult {
     Put(Version, Option<UnixMillis>),
     Deleted(bool),
     Checked,
+    Incremented { sum: i64, version: Version, deadline: Option<UnixMillis> },
 }
 
 impl Write {
@@ -66,13 +83,52 @@ impl Write {
         self.steps.len() > 1
     }
 
+    pub fn is_increment(&self) -> bool {
+        matches!(self.steps[0].kind, StepKind::Increment { .. })
+    }
+
+    /// Returns the write as the specification's increment, or None if it is another kind of write.
+    pub fn increment(&self) -> Option<Increment> {
+        let StepKind::Increment { by, has_ttl, keeps_deadline } = self.steps[0].kind else {
+            return None;
+        };
+        // Only an action can create the type. Set each field afterwards, so that a mistake in the
+        // engine's decoding does not reach the oracle.
+        let (_, mut increment) = self.to_action(0).increment().expect("the action is an increment");
+        increment.by = by;
+        increment.ttl = Ttl::from_ms(has_ttl.into()).expect("a short TTL");
+        increment.keeps_deadline = keeps_deadline;
+        Some(increment)
+    }
+
+    /// Returns the write as an action of the state machine. Each put stores `value`.
+    pub fn to_action(&self, value: usize) -> Action {
+        let to_write = |operation: Operation| {
+            let key = QualifiedKey::new(self.keyspace(), operation.key());
+            match operation {
+                Operation::Put { value, options: PutOptions { ttl, condition }, .. } => {
+                    let value = Encoded::new(&value).expect("a number is a valid value");
+                    kv::Write::Put { key, value, ttl, condition }
+                }
+                Operation::Delete { if_version, .. } => kv::Write::Delete { key, if_version },
+                Operation::Check { condition, .. } => kv::Write::Check { key, condition },
+            }
+        };
+        let mut writes: Vec<_> = self.operations(value).into_iter().map(to_write).collect();
+        if self.is_transaction() {
+            Action::Transact { writes, make_room: self.makes_room }
+        } else {
+            Action::Write { write: writes.remove(0), make_room: self.makes_room }
+        }
+    }
+
     /// Returns the operations of the write. Each put stores `value`.
     pub fn operations(&self, value: usize) -> Vec<Operation> {
         let operation = |&Step { kind, key, condition }| {
             let key = KEYS[key].1.clone();
+            let ttl = Ttl::from_ms(StepKind::has_ttl(kind).into()).expect("a short TTL");
             match (kind, condition) {
                 (StepKind::Put | StepKind::Lease, _) => {
-                    let ttl = Ttl::from_ms((kind == StepKind::Lease).into()).expect("a short TTL");
                     let options = PutOptions { ttl, condition };
                     Operation::Put { key, value: value.into(), options }
                 }
@@ -80,6 +136,12 @@ impl Write {
                     Operation::Delete { key, if_version: Some(version) }
                 }
                 (StepKind::Delete, _) => Operation::Delete { key, if_version: None },
+                // The engine's commands carry an increment as a put with a reserved condition.
+                (StepKind::Increment { by, keeps_deadline, .. }, _) => {
+                    let options =
+                        PutOptions { ttl, condition: Increment::condition(keeps_deadline) };
+                    Operation::Put { key, value: by.into(), options }
+                }
                 (StepKind::Check, _) => Operation::Check { key, condition },
             }
         };

@@ -30,7 +30,8 @@
 //! | `faults end for n0, n2` | these nodes run by themselves, without the others and without earlier messages, and must serve within ten election timeouts |
 //!
 //! `STEPS` is a step such as `put main/a 7 ttl 500 if absent`, `delete main/a if version 1-2` or
-//! `check main/b if absent`. Several steps joined by `and` are a transaction. `version 1-2` is
+//! `check main/b if absent`. Several steps joined by `and` are a transaction. The step
+//! `increment main/a 1 ttl 500 keeping the deadline` stands alone. `version 1-2` is
 //! revision 2 of the first epoch. The client takes the first response to a write, except for lines
 //! that end in `response lost`.
 //!

@@ -3,6 +3,7 @@
 use plimsoll::check::history;
 use plimsoll::entry::{self, Condition, Key, ListQuery, PutOptions, Ttl, Version};
 use plimsoll::keyspace::Keyspace;
+use plimsoll::kv::Increment;
 use plimsoll::raft::MemberChange;
 
 use super::parse_number;
@@ -66,6 +67,9 @@ pub(super) fn parse(words: &[&str]) -> Result<Option<Operation>, String> {
             if keyspaces.iter().any(|keyspace| *keyspace != keyspaces[0]) {
                 return Err("a write has several keyspaces; use only one".to_owned());
             }
+            if keyspaces.len() > 1 && rest.contains(&"increment") {
+                return Err("a transaction has an increment; make it a write of its own".to_owned());
+            }
             Operation::Write(SessionWrite {
                 client: parse_client(client)?,
                 seq: parse_number(seq)?,
@@ -83,10 +87,15 @@ pub(super) fn parse(words: &[&str]) -> Result<Option<Operation>, String> {
 fn parse_step(words: &[&str]) -> Result<(Keyspace, entry::Operation), String> {
     let unknown = || {
         let forms = "put KEY VALUE [ttl MS], delete KEY or check KEY, and then optionally if absent \
-            or if version EPOCH-REVISION";
+            or if version EPOCH-REVISION; or use increment KEY NUMBER [ttl MS] [keeping the deadline]";
         format!("unknown step {:?}; use {forms}", words.join(" "))
     };
     let (action, condition) = match words {
+        // A command carries an increment as a put with a reserved condition.
+        ["increment", ..] => match words.strip_suffix(&["keeping", "the", "deadline"]) {
+            Some(action) => (action, Increment::condition(true)),
+            None => (words, Increment::condition(false)),
+        },
         [action @ .., "if", "absent"] => (action, Condition::Absent),
         [action @ .., "if", "version", version] => {
             let (epoch, revision) = version.split_once('-').ok_or_else(unknown)?;
@@ -98,7 +107,7 @@ fn parse_step(words: &[&str]) -> Result<(Keyspace, entry::Operation), String> {
     let [verb, key, arguments @ ..] = action else { return Err(unknown()) };
     let (keyspace, key) = parse_key(key)?;
     let step = match (*verb, arguments, condition) {
-        ("put", [value] | [value, "ttl", _], _) => {
+        ("put" | "increment", [value] | [value, "ttl", _], _) => {
             let ttl_ms = parse_number(arguments.get(2).unwrap_or(&"0"))?;
             let ttl = Ttl::from_ms(ttl_ms).map_err(|error| error.to_string())?;
             let value = parse_number::<i64>(value)?.into();
