@@ -1,5 +1,8 @@
+use std::fs;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use super::rebuild::absent_from;
 use super::*;
 
 const SOURCE: &str =
@@ -32,7 +35,7 @@ fn repository() -> &'static Path {
 
 fn own_bug(simulator: SimulatorKind, uncompiled_files: &[&str]) -> OwnBug {
     OwnBug {
-        simulator,
+        program: simulator.program(),
         path: "my bug".into(),
         absolute_path: "/home/my bug".into(),
         repository: PathBuf::new(),
@@ -119,8 +122,8 @@ fn dep_info_shows_which_files_are_not_compiled() {
     let files = ["src/a.rs", "src/b.rs", "src/client.rs"].map(str::to_owned);
     let dep_info = r"/my\ clone/sim: /my\ clone/sim/src/client.rs /my\ clone/sim/src/main.rs
         /my\ clone/src/a.rs /my\ clone/target/build/out/src/b.rs";
-    assert_eq!(absent_from(dep_info, &files), ["src/client.rs"]);
-    assert!(absent_from("", &files).is_empty());
+    assert_eq!(absent_from(dep_info, "sim/src/main.rs", &files), ["src/client.rs"]);
+    assert!(absent_from("", "sim/src/main.rs", &files).is_empty());
 }
 
 #[test]
@@ -129,23 +132,28 @@ fn caught_bug_is_reported_with_the_invariant() {
     let verdict = Verdict { runs: 9, first_violation, has_failed: true, is_replay: false };
     let bug = own_bug(SimulatorKind::Sim, &[]);
     let expected = "Caught: my bug violates the invariant \"linearizable\" after 3 seeds.";
-    assert_eq!(verdict.to_text(&bug), expected);
+    assert_eq!(verdict.to_text(SimulatorKind::Sim, &bug), expected);
     let json = r#"{"bug":"my bug","caught":true,"promise":"linearizable","seeds":3,"#;
-    assert!(verdict.to_json(&bug).starts_with(json));
-    assert!(Verdict { is_replay: true, ..verdict }.to_text(&bug).ends_with("in the replayed run."));
+    assert!(verdict.to_json(SimulatorKind::Sim, &bug).starts_with(json));
+    assert!(
+        Verdict { is_replay: true, ..verdict }
+            .to_text(SimulatorKind::Sim, &bug)
+            .ends_with("in the replayed run.")
+    );
 }
 
 #[test]
 fn missed_bug_is_reported_with_the_next_steps() {
     let verdict = Verdict { runs: 200, ..Verdict::default() };
     assert_eq!(
-        verdict.to_text(&own_bug(SimulatorKind::Sim, &[])),
+        verdict.to_text(SimulatorKind::Sim, &own_bug(SimulatorKind::Sim, &[])),
         "Not caught: my bug violates no invariant in 200 seeds.\n\
          try more seeds: cargo sim --bug 'my bug' --seeds 2000\n\
          try complete nodes: cargo madsim --bug 'my bug'\n\
          try the tests: PLIMSOLL_BUG='/home/my bug' cargo test -p plimsoll -- --skip mutant"
     );
-    let text = verdict.to_text(&own_bug(SimulatorKind::Madsim, &["src/b.rs"]));
+    let text =
+        verdict.to_text(SimulatorKind::Madsim, &own_bug(SimulatorKind::Madsim, &["src/b.rs"]));
     assert!(text.contains("has no effect: cargo madsim does not compile src/b.rs."), "{text}");
 }
 
