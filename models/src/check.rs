@@ -21,22 +21,27 @@ pub struct CheckOptions<B> {
     pub bounds: Option<B>,
     /// The same as an argument of the command line, or empty.
     pub bounds_argument: String,
+    /// The argument ` --bug FILE` if the engine contains the user's own bug.
+    pub bug_argument: Option<String>,
     pub threads: usize,
     pub page: Option<PathBuf>,
 }
 
 impl<B> CheckOptions<B> {
     fn command(&self, arguments: &str) -> String {
-        format!("{} {arguments}{}", SUITE.command(), self.bounds_argument)
+        let bug = self.bug_argument.as_deref().unwrap_or_default();
+        format!("{} {arguments}{}{bug}", SUITE.command(), self.bounds_argument)
     }
 }
 
 /// The output of a check.
+#[derive(Default)]
 pub struct Report {
     /// The counterexample or other problems, and then the result.
     pub lines: Vec<String>,
     /// None if the check has passed. Otherwise, the command that repeats it.
     pub failed_command: Option<String>,
+    pub violated_invariant: Option<&'static str>,
 }
 
 /// Receives a line that describes the progress of a check.
@@ -51,7 +56,8 @@ pub fn check_model<G: ModelGroup>(
     let name = named_model.name;
     let arguments = format!("{name}{}", if options.is_deep { " --deep" } else { "" });
     let preset = if options.is_deep { named_model.deep } else { named_model.standard };
-    let expected_states = options.bounds.is_none().then_some(preset.unique_states);
+    let is_as_recorded = options.bounds.is_none() && options.bug_argument.is_none();
+    let expected_states = is_as_recorded.then_some(preset.unique_states);
     let model = G::for_search(None, options.bounds.unwrap_or(preset.bounds));
     let result = search_with_progress(model.clone(), options.threads, |progress: Progress| {
         show_progress(format!("{name}: {}", progress.describe(expected_states)));
@@ -72,6 +78,10 @@ pub fn check_model<G: ModelGroup>(
     );
 
     let mut verdict = if lines.is_empty() { "holds" } else { "violated" };
+    if options.bug_argument.is_some() && result.violation.is_none() && !lines.is_empty() {
+        // The bug keeps the model from its hard cases, which is no violation of an invariant.
+        verdict = "untested";
+    }
     if lines.is_empty() && result.unique_states == 1 {
         lines.push("no event is possible within these bounds; raise them".to_owned());
         verdict = "untested";
@@ -85,7 +95,11 @@ pub fn check_model<G: ModelGroup>(
         );
     }
     lines.push(format!("{name} {} {verdict}", format_statistics(&result)));
-    Report { lines, failed_command: has_failed.then(|| options.command(&arguments)) }
+    Report {
+        lines,
+        failed_command: has_failed.then(|| options.command(&arguments)),
+        violated_invariant: result.violation.map(|violation| violation.invariant),
+    }
 }
 
 /// Injects a deliberate bug into a model, and checks that the model checker finds the expected violation.
@@ -105,7 +119,11 @@ pub fn check_mutant<G: ModelGroup>(
     let summary = format!("{title} {}", format_statistics(&result));
     let Some(violation) = &result.violation else {
         let lines = vec![format!("{summary} survived")];
-        return Report { lines, failed_command: Some(options.command(&arguments)) };
+        return Report {
+            lines,
+            failed_command: Some(options.command(&arguments)),
+            violated_invariant: None,
+        };
     };
 
     let mut lines = model.describe(&violation.states, violation.invariant);
@@ -122,7 +140,11 @@ pub fn check_mutant<G: ModelGroup>(
         ));
     }
     lines.push(format!("{summary} refuted"));
-    Report { lines, failed_command: is_unexpected.then(|| options.command(&arguments)) }
+    Report {
+        lines,
+        failed_command: is_unexpected.then(|| options.command(&arguments)),
+        violated_invariant: Some(invariant),
+    }
 }
 
 /// Saves the page of a counterexample, and its script for the simulator if the model has scripts.
@@ -146,8 +168,8 @@ fn save<G: ModelGroup>(
         page::draw(model, violation, &format!("model {arguments}"), options.command(arguments));
     let mut lines = Vec::new();
     if !page.schedule.is_empty() {
-        let bug =
-            bug.map_or(String::new(), |bug| format!(" --mutant \"{}\"", bug.name_in_engine()));
+        let mutant = bug.map(|bug| format!(" --mutant \"{}\"", bug.name_in_engine()));
+        let bug = mutant.or_else(|| options.bug_argument.clone()).unwrap_or_default();
         let replay = |path| format!("replay: {} --replay {path}{bug}", Suite("sim").command());
         lines.push(write(SUITE.folder().join(format!("{name}.script")), &page.schedule, &replay));
     }

@@ -6,12 +6,13 @@
 use std::io::{IsTerminal as _, Write as _, stdout};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::num::NonZero;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::thread::available_parallelism;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser};
 
+use crate::bug_file::rebuild;
 use crate::check::{CheckOptions, SUITE, check_model, check_mutant};
 use crate::collection::TombstoneModel;
 use crate::conditional_write::{ConditionalWriteModel, IncrementModel};
@@ -23,6 +24,7 @@ use crate::lock::LockModel;
 use crate::log_time::LogTimeModel;
 use crate::lww_map::LwwMapModel;
 use crate::membership::MembershipModel;
+use crate::own_bug::Trial;
 use crate::progress::ProgressModel;
 use crate::raft::RaftModel;
 use crate::read_index::ReadIndexModel;
@@ -36,7 +38,6 @@ const NO_ENGINE_BUGS: &str =
     "this build lacks the engine's deliberate bugs; build or install it with PLIMSOLL_BUGS=all";
 
 const EXIT_CHECK_FAILED: u8 = 1;
-const EXIT_INVALID_ARGUMENTS: u8 = 2;
 
 const GROUPS: &[Group] = &[
     Group::of::<ConditionalWriteModel>(),
@@ -49,8 +50,8 @@ const GROUPS: &[Group] = &[
     Group::of::<LockModel>(),
     Group::of::<LogTimeModel>(),
     Group::of::<SupervisorModel>(),
-    Group::of::<TombstoneModel>(),
-    Group::of::<ExchangeModel>(),
+    Group::of::<TombstoneModel>().with_own_rules(),
+    Group::of::<ExchangeModel>().with_own_rules(),
     Group::of::<LwwMapModel>(),
 ];
 
@@ -58,8 +59,10 @@ const GROUPS: &[Group] = &[
 struct Group {
     list: fn(&Args) -> Vec<String>,
     has_model: fn(&str) -> bool,
-    jobs: fn(&Args) -> Result<Vec<Job>, String>,
+    jobs: fn(&Args, Option<&Trial>) -> Result<Vec<Job>, String>,
     explore: fn(&Args) -> Result<(), String>,
+    /// False if the models have their own copy of the rules, which no bug of the engine affects.
+    runs_engine: bool,
 }
 
 impl Group {
@@ -69,7 +72,12 @@ impl Group {
             has_model: |name| G::MODELS.iter().any(|model| model.name == name),
             jobs: jobs::<G>,
             explore: explore::<G>,
+            runs_engine: true,
         }
+    }
+
+    const fn with_own_rules(self) -> Self {
+        Self { runs_engine: false, ..self }
     }
 }
 
@@ -83,7 +91,7 @@ impl Group {
 )]
 struct Args {
     /// Name of the model to check.
-    #[arg(required_unless_present_any = ["all", "list"], conflicts_with = "all")]
+    #[arg(required_unless_present_any = ["all", "list", "bug"], conflicts_with = "all")]
     name: Option<String>,
     /// Check all models, and then verify that the checker finds each deliberate bug.
     #[arg(long)]
@@ -100,6 +108,10 @@ struct Args {
     /// Inject this deliberate bug into the model, and expect the checker to find a violation.
     #[arg(long, requires = "name")]
     mutant: Option<String>,
+    /// Check whether the model, or without a name any model, catches the bug in this file, such as
+    /// sim/example.bug. Exits with 1 if it does, with 0 if it does not, and with 2 after an error.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["mutant", "list", "explore"])]
+    bug: Option<PathBuf>,
     /// Write the page of a counterexample to this file, instead of the default folder.
     #[arg(long, requires = "name", value_name = "FILE")]
     page: Option<PathBuf>,
@@ -130,7 +142,7 @@ pub fn main() -> ExitCode {
         Ok(exit_code) => exit_code,
         Err(error) => {
             eprintln!("error: {error}");
-            ExitCode::from(EXIT_INVALID_ARGUMENTS)
+            ExitCode::from(rebuild::EXIT_CANNOT_START)
         }
     }
 }
@@ -155,21 +167,52 @@ fn run(args: &Args) -> Result<ExitCode, String> {
         let _ = writeln!(stdout(), "{}", lines.join("\n"));
         return Ok(ExitCode::SUCCESS);
     }
+    if let Some(path) = &args.bug {
+        return try_own_bug(args, &groups, path);
+    }
     let mut jobs = Vec::new();
     for group in groups {
-        jobs.extend((group.jobs)(args)?);
+        jobs.extend((group.jobs)(args, None)?);
     }
 
     if args.all && !EngineBug::ARE_BUILT {
         eprintln!("skipping some mutants: {NO_ENGINE_BUGS}");
     }
+    Ok(run_jobs(args, &jobs))
+}
 
+/// Searches the models until one catches the user's bug, and prints the verdict.
+fn try_own_bug(args: &Args, groups: &[&Group], path: &Path) -> Result<ExitCode, String> {
+    // Find all mistakes in the arguments before the build, which takes minutes.
+    let trial = Trial::load(path)?;
+    let mut jobs = Vec::new();
+    for group in groups.iter().filter(|group| group.runs_engine) {
+        jobs.extend((group.jobs)(args, Some(&trial))?);
+    }
+    if jobs.is_empty() {
+        return Err("--bug changes the engine, but this model runs its own copy of the rules; \
+                    name another model, or use cargo sim --bug"
+            .to_owned());
+    }
+
+    if trial.bug.affects_program() {
+        if let Some(exit_code) = trial.bug.rerun_unless_compiled()? {
+            return Ok(exit_code);
+        }
+        run_jobs(args, &jobs);
+    }
+    let _ = writeln!(stdout(), "{}", trial.verdict());
+    Ok(if trial.is_caught() { ExitCode::from(EXIT_CHECK_FAILED) } else { ExitCode::SUCCESS })
+}
+
+/// Runs the checks in parallel, and prints their reports.
+fn run_jobs(args: &Args, jobs: &[Job]) -> ExitCode {
     let core_count = available_parallelism().map_or(1, NonZero::get);
     let parallel_jobs = (core_count / usize::from(args.threads)).clamp(1, PARALLEL_JOBS_MAX);
     let shows_progress = args.progress || std::io::stderr().is_terminal();
     let mut exit_code = ExitCode::SUCCESS;
-    run_in_parallel(&jobs, parallel_jobs, shows_progress, |report| {
-        if writeln!(stdout(), "{}", report.lines.join("\n")).is_err() {
+    run_in_parallel(jobs, parallel_jobs, shows_progress, |report| {
+        if report.lines.iter().try_for_each(|line| writeln!(stdout(), "{line}")).is_err() {
             // The program that reads the output has ended.
             std::process::exit(EXIT_CHECK_FAILED.into());
         }
@@ -178,21 +221,27 @@ fn run(args: &Args) -> Result<ExitCode, String> {
             exit_code = ExitCode::from(EXIT_CHECK_FAILED);
         }
     });
-    Ok(exit_code)
+    exit_code
 }
 
 /// Returns the checks of a group that the arguments select: one, or all models and mutants.
-fn jobs<G: ModelGroup>(args: &Args) -> Result<Vec<Job>, String> {
+///
+/// An engine with the user's own bug lacks the deliberate bugs, so a trial checks no mutants.
+fn jobs<G: ModelGroup>(args: &Args, trial: Option<&Trial>) -> Result<Vec<Job>, String> {
     let options = CheckOptions {
         is_deep: args.deep,
         bounds: args.bounds.as_deref().map(str::parse).transpose()?,
         bounds_argument: args.bounds.as_ref().map_or(String::new(), |it| format!(" --bounds {it}")),
+        bug_argument: args.bug.as_deref().map(rebuild::argument),
         threads: args.threads.into(),
         page: args.page.clone(),
     };
     let model_job = |model| -> Job {
         let options = options.clone();
-        Box::new(move |show| check_model::<G>(model, &options, show))
+        match trial.cloned() {
+            Some(trial) => Box::new(move |show| trial.check::<G>(model, &options, show)),
+            None => Box::new(move |show| check_model::<G>(model, &options, show)),
+        }
     };
     let mutant_job = |test| -> Job {
         let options = options.clone();
@@ -202,7 +251,7 @@ fn jobs<G: ModelGroup>(args: &Args) -> Result<Vec<Job>, String> {
         (_, Some(test)) => vec![mutant_job(test)],
         (Some(model), None) => vec![model_job(model)],
         (None, None) => {
-            let mutants = G::MUTANTS.iter().filter(|test| is_built::<G>(test));
+            let mutants = G::MUTANTS.iter().filter(|test| trial.is_none() && is_built::<G>(test));
             G::MODELS.iter().map(model_job).chain(mutants.map(mutant_job)).collect()
         }
     })

@@ -12,6 +12,21 @@
 //! function by function. All other models run the engine's own code. `docs/models.md` explains the
 //! models and their output.
 
+/// The parts of `cargo sim --bug` that read a bug file and build a program with it.
+///
+/// The paths are relative to this file, so the module must stay outside the copy below.
+#[path = "../../sim/src/cli/own_bug"]
+mod bug_file {
+    mod format;
+    mod patch;
+    #[expect(dead_code, reason = "the models print no JSON")]
+    #[path = "../quote.rs"]
+    mod quote;
+    pub mod rebuild;
+
+    use quote::shell_word;
+}
+
 // Programs use a copy of the modules that contains the deliberate bugs of `models/bugs`. The test
 // build compiles the originals, so that `cargo clippy --all-targets` and editors check them.
 cfg_if::cfg_if! {
@@ -36,6 +51,7 @@ cfg_if::cfg_if! {
         pub mod membership;
         mod mutant;
         mod old_names;
+        mod own_bug;
         mod page;
         pub mod progress;
         pub mod raft;
