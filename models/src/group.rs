@@ -1,6 +1,6 @@
 //! The interface between the command line and the models. A *group* contains the models of one protocol.
 
-use std::fmt::Debug;
+use std::fmt::{self, Debug};
 use std::hash::Hash;
 use std::str::FromStr;
 
@@ -161,6 +161,27 @@ pub fn parse_bounds<B>(
         *field = value;
     }
     Ok(())
+}
+
+/// Writes limits as the text that [`parse_bounds`] reads, starting from `defaults`.
+///
+/// Omits a limit only if it is 0 and its default is 0, so that a reader needs no list of defaults.
+pub(crate) fn format_bounds<B>(
+    f: &mut fmt::Formatter<'_>,
+    valid_names: &str,
+    mut bounds: B,
+    mut defaults: B,
+    field_by_name: FieldLookup<B>,
+) -> fmt::Result {
+    let mut assignments = Vec::new();
+    for name in valid_names.split(", ").flat_map(|names| names.split(" or ")) {
+        let value = *field_by_name(&mut bounds, name).expect("the name is valid");
+        let default = *field_by_name(&mut defaults, name).expect("the name is valid");
+        if value > 0 || default > 0 {
+            assignments.push(format!("{name}={value}"));
+        }
+    }
+    f.write_str(&assignments.join(","))
 }
 
 /// A function that returns the field of the limits `B` that has the given command-line name.

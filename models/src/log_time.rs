@@ -18,6 +18,7 @@
 //!
 //! The scenario `sleep` of the simulator runs whole nodes.
 
+use std::fmt;
 use std::str::FromStr;
 
 use plimsoll::clock::{Now, UnixMillis};
@@ -27,8 +28,8 @@ use stateright::{Model, Property};
 
 use crate::engine_bug::EngineBug;
 use crate::group::{
-    Invariant, ModelGroup, MutantTest, NamedModel, SearchScope, event_between, parse_bounds,
-    violation_line,
+    Invariant, ModelGroup, MutantTest, NamedModel, SearchScope, event_between, format_bounds,
+    parse_bounds, violation_line,
 };
 use crate::search::RunMode;
 use crate::trace_format::step_line;
@@ -55,24 +56,36 @@ pub struct Bounds {
     elections: u8,
 }
 
+const BOUND_NAMES: &str = "peers, skew, steps, sleeps, pauses or elections";
+
+impl Bounds {
+    fn field_by_name(&mut self, name: &str) -> Option<&mut u8> {
+        Some(match name {
+            "peers" => &mut self.peers,
+            "skew" => &mut self.skew,
+            "steps" => &mut self.steps,
+            "sleeps" => &mut self.sleeps,
+            "pauses" => &mut self.pauses,
+            "elections" => &mut self.elections,
+            _ => return None,
+        })
+    }
+}
+
 impl FromStr for Bounds {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let names = "peers, skew, steps, sleeps, pauses or elections";
         let mut bounds = NONE;
-        parse_bounds(text, names, &mut bounds, |bounds, name| {
-            Some(match name {
-                "peers" => &mut bounds.peers,
-                "skew" => &mut bounds.skew,
-                "steps" => &mut bounds.steps,
-                "sleeps" => &mut bounds.sleeps,
-                "pauses" => &mut bounds.pauses,
-                "elections" => &mut bounds.elections,
-                _ => return None,
-            })
-        })?;
+        parse_bounds(text, BOUND_NAMES, &mut bounds, Self::field_by_name)?;
         Ok(Self { peers: bounds.peers.min(2), ..bounds })
+    }
+}
+
+/// The text that `--bounds` accepts.
+impl fmt::Display for Bounds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        format_bounds(f, BOUND_NAMES, *self, NONE, Self::field_by_name)
     }
 }
 

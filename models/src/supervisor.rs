@@ -12,6 +12,7 @@
 //! - Changes of the folder during one look, and the moment between its lock and its socket.
 //! - The roles `Reader` and `Host`, and clients of the port.
 
+use std::fmt;
 use std::str::FromStr;
 
 use plimsoll::supervisor::{Action, Calls, Holder, Phase, Report, Role, Sight, Supervisor};
@@ -19,8 +20,8 @@ use stateright::{Model, Property};
 
 use crate::engine_bug::EngineBug;
 use crate::group::{
-    Invariant, ModelGroup, MutantTest, NamedModel, SearchScope, event_between, parse_bounds,
-    violation_line,
+    Invariant, ModelGroup, MutantTest, NamedModel, SearchScope, event_between, format_bounds,
+    parse_bounds, violation_line,
 };
 use crate::search::RunMode;
 use crate::trace_format::step_line;
@@ -44,25 +45,37 @@ pub struct Bounds {
     outsiders: u8,
 }
 
+const BOUND_NAMES: &str = "keepers, guests, servers, failures, crashes, removals or outsiders";
+
+impl Bounds {
+    fn field_by_name(&mut self, name: &str) -> Option<&mut u8> {
+        Some(match name {
+            "keepers" => &mut self.keepers,
+            "guests" => &mut self.guests,
+            "servers" => &mut self.servers,
+            "failures" => &mut self.failures,
+            "crashes" => &mut self.crashes,
+            "removals" => &mut self.removals,
+            "outsiders" => &mut self.outsiders,
+            _ => return None,
+        })
+    }
+}
+
 impl FromStr for Bounds {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let names = "keepers, guests, servers, failures, crashes, removals or outsiders";
         let mut bounds = NONE;
-        parse_bounds(text, names, &mut bounds, |bounds, name| {
-            Some(match name {
-                "keepers" => &mut bounds.keepers,
-                "guests" => &mut bounds.guests,
-                "servers" => &mut bounds.servers,
-                "failures" => &mut bounds.failures,
-                "crashes" => &mut bounds.crashes,
-                "removals" => &mut bounds.removals,
-                "outsiders" => &mut bounds.outsiders,
-                _ => return None,
-            })
-        })?;
+        parse_bounds(text, BOUND_NAMES, &mut bounds, Self::field_by_name)?;
         Ok(Self { servers: bounds.servers.min(1), ..bounds })
+    }
+}
+
+/// The text that `--bounds` accepts.
+impl fmt::Display for Bounds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        format_bounds(f, BOUND_NAMES, *self, NONE, Self::field_by_name)
     }
 }
 

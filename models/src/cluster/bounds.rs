@@ -1,8 +1,9 @@
 //! Limits for the size of a cluster model. The model checker tries every order of events within them.
 
+use std::fmt;
 use std::str::FromStr;
 
-use crate::group::parse_bounds;
+use crate::group::{format_bounds, parse_bounds};
 
 /// Number of voters at the start.
 pub const VOTERS: u8 = 3;
@@ -147,6 +148,13 @@ impl FromStr for Bounds {
         let mut bounds = Self::NO_EVENTS;
         parse_bounds(text, OPTION_NAMES, &mut bounds, Self::field_by_option_name)?;
         bounds.validate()
+    }
+}
+
+/// The text that `--bounds` accepts.
+impl fmt::Display for Bounds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        format_bounds(f, OPTION_NAMES, *self, Self::NO_EVENTS, Self::field_by_option_name)
     }
 }
 

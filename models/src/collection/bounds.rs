@@ -1,9 +1,10 @@
 //! Limits for the size of the model. The model checker tries every order of events within them.
 
+use std::fmt;
 use std::str::FromStr;
 
 use super::types::MEMBERS_MAX;
-use crate::group::parse_bounds;
+use crate::group::{format_bounds, parse_bounds};
 
 /// Limits for a run of the model checker: the size of the cluster, and how many writes and faults
 /// may happen.
@@ -163,6 +164,13 @@ impl FromStr for Bounds {
         bounds.validate_capacity()?;
         bounds.validate_membership()?;
         Ok(bounds)
+    }
+}
+
+/// The text that `--bounds` accepts.
+impl fmt::Display for Bounds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        format_bounds(f, OPTION_NAMES, *self, Self::NO_EVENTS, Self::field_by_option_name)
     }
 }
 

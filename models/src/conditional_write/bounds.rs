@@ -1,8 +1,9 @@
 //! Limits for the number of writes and faults.
 
+use std::fmt;
 use std::str::FromStr;
 
-use crate::group::parse_bounds;
+use crate::group::{format_bounds, parse_bounds};
 
 pub const NAMES: &str = "clients, keys, writes, conditions, leases, deletes, transactions, delays, \
     retries, duplicates, abandons, ticks, rewinds, removals, restores, evictions, snapshots or damage";
@@ -115,5 +116,12 @@ impl FromStr for Bounds {
         let mut bounds = Self::BASE;
         parse_bounds(text, NAMES, &mut bounds, Self::field)?;
         bounds.validate()
+    }
+}
+
+/// The text that `--bounds` accepts.
+impl fmt::Display for Bounds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        format_bounds(f, NAMES, *self, Self::BASE, Self::field)
     }
 }

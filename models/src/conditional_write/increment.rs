@@ -6,6 +6,7 @@
 //! The model leaves out values that are no integers, and increments that make room in a full store.
 
 use std::borrow::Borrow;
+use std::fmt;
 use std::str::FromStr;
 
 use plimsoll::error::ErrorKind;
@@ -19,7 +20,9 @@ use super::situations::has_applied_call;
 use super::state::{Call, State};
 use super::write::{Response, StepKind, StepResult};
 use crate::engine_bug::EngineBug;
-use crate::group::{Invariant, ModelGroup, MutantTest, NamedModel, SearchScope, parse_bounds};
+use crate::group::{
+    Invariant, ModelGroup, MutantTest, NamedModel, SearchScope, format_bounds, parse_bounds,
+};
 use crate::search::RunMode;
 
 /// The size of the model `increment`.
@@ -53,6 +56,13 @@ impl FromStr for IncrementBounds {
         parse_bounds(text, &Self::names(), &mut bounds, Self::field)?;
         bounds.others.validate()?;
         Ok(bounds)
+    }
+}
+
+/// The text that `--bounds` accepts.
+impl fmt::Display for IncrementBounds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        format_bounds(f, &Self::names(), *self, Self::BASE, Self::field)
     }
 }
 

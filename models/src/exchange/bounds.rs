@@ -1,8 +1,9 @@
 //! Limits for the size of the model. The model checker tries every order of events within them.
 
+use std::fmt;
 use std::str::FromStr;
 
-use crate::group::parse_bounds;
+use crate::group::{format_bounds, parse_bounds};
 
 /// Limits for the number of writes and restarts, which keep the state space finite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -64,6 +65,13 @@ impl FromStr for Bounds {
             return Err(format!("1 or 2 authors, and at most {WRITES_MAX} writes"));
         }
         Ok(bounds)
+    }
+}
+
+/// The text that `--bounds` accepts.
+impl fmt::Display for Bounds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        format_bounds(f, OPTION_NAMES, *self, Self::NO_EVENTS, Self::field_by_option_name)
     }
 }
 

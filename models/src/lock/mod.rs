@@ -17,6 +17,7 @@
 
 mod state;
 
+use std::fmt;
 use std::str::FromStr;
 
 use plimsoll::entry::{Condition, Version};
@@ -25,8 +26,8 @@ use stateright::{Model, Property};
 
 use crate::engine_bug::EngineBug;
 use crate::group::{
-    Invariant, ModelGroup, MutantTest, NamedModel, SearchScope, event_between, parse_bounds,
-    violation_line,
+    Invariant, ModelGroup, MutantTest, NamedModel, SearchScope, event_between, format_bounds,
+    parse_bounds, violation_line,
 };
 use crate::search::RunMode;
 use crate::trace_format::step_line;
@@ -54,26 +55,38 @@ pub struct Bounds {
     deaths: u8,
 }
 
+const BOUND_NAMES: &str = "ticks, calls, jumps, faults, forgotten, hints, releases or deaths";
+
+impl Bounds {
+    fn field_by_name(&mut self, name: &str) -> Option<&mut u8> {
+        Some(match name {
+            "ticks" => &mut self.ticks,
+            "calls" => &mut self.calls,
+            "jumps" => &mut self.jumps,
+            "faults" => &mut self.faults,
+            "forgotten" => &mut self.forgotten,
+            "hints" => &mut self.hints,
+            "releases" => &mut self.releases,
+            "deaths" => &mut self.deaths,
+            _ => return None,
+        })
+    }
+}
+
 impl FromStr for Bounds {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let names = "ticks, calls, jumps, faults, forgotten, hints, releases or deaths";
         let mut bounds = NONE;
-        parse_bounds(text, names, &mut bounds, |bounds, name| {
-            Some(match name {
-                "ticks" => &mut bounds.ticks,
-                "calls" => &mut bounds.calls,
-                "jumps" => &mut bounds.jumps,
-                "faults" => &mut bounds.faults,
-                "forgotten" => &mut bounds.forgotten,
-                "hints" => &mut bounds.hints,
-                "releases" => &mut bounds.releases,
-                "deaths" => &mut bounds.deaths,
-                _ => return None,
-            })
-        })?;
+        parse_bounds(text, BOUND_NAMES, &mut bounds, Self::field_by_name)?;
         Ok(bounds)
+    }
+}
+
+/// The text that `--bounds` accepts.
+impl fmt::Display for Bounds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        format_bounds(f, BOUND_NAMES, *self, NONE, Self::field_by_name)
     }
 }
 

@@ -1,8 +1,9 @@
 //! Limits for the size of the model. The model checker tries every order of events within them.
 
+use std::fmt;
 use std::str::FromStr;
 
-use crate::group::parse_bounds;
+use crate::group::{format_bounds, parse_bounds};
 
 /// The size of a model check: the number of replicas and keys, and how many puts and deletes
 /// clients make.
@@ -109,6 +110,13 @@ impl FromStr for Bounds {
         parse_bounds(text, OPTION_NAMES, &mut bounds, Self::field_by_option_name)?;
         bounds.validate()?;
         Ok(bounds)
+    }
+}
+
+/// The text that `--bounds` accepts.
+impl fmt::Display for Bounds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        format_bounds(f, OPTION_NAMES, *self, Self::NO_WRITES, Self::field_by_option_name)
     }
 }
 

@@ -1,9 +1,10 @@
 //! Limits for the faults and requests before the faults end.
 
+use std::fmt;
 use std::str::FromStr;
 
 use crate::cluster::{self, Setup, VOTERS};
-use crate::group::parse_bounds;
+use crate::group::{format_bounds, parse_bounds};
 
 const NAMES: &str = "messages, leader, timeouts, puts, forwards, reads, crashes, slow-syncs, \
     snapshots, priorities, joins or promotions";
@@ -104,5 +105,12 @@ impl FromStr for Bounds {
             _ => return Ok(bounds),
         };
         Err(problem.to_owned())
+    }
+}
+
+/// The text that `--bounds` accepts.
+impl fmt::Display for Bounds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        format_bounds(f, NAMES, *self, Self::NO_EVENTS, Self::field)
     }
 }

@@ -1,8 +1,9 @@
 //! Limits that keep the number of states finite.
 
+use std::fmt;
 use std::str::FromStr;
 
-use crate::group::parse_bounds;
+use crate::group::{format_bounds, parse_bounds};
 
 /// Limits for the calls and faults of a run, and the sizes of batches and segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -61,19 +62,27 @@ impl Bounds {
     }
 }
 
+const BOUND_NAMES: &str = "batches, snapshots, spares, identities, crashes, errors, power_losses, \
+    damages, entries or sectors";
+
 impl FromStr for Bounds {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let names = "batches, snapshots, spares, identities, crashes, errors, power_losses, \
-                     damages, entries or sectors";
         let mut bounds = Self::NONE;
-        parse_bounds(text, names, &mut bounds, Self::field_by_name)?;
+        parse_bounds(text, BOUND_NAMES, &mut bounds, Self::field_by_name)?;
         if bounds.entries == 0 || bounds.sectors == 0 {
             return Err(format!(
                 "{text:?}: no room for an entry; set entries and sectors to 1 or more"
             ));
         }
         Ok(bounds)
+    }
+}
+
+/// The text that `--bounds` accepts.
+impl fmt::Display for Bounds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        format_bounds(f, BOUND_NAMES, *self, Self::NONE, Self::field_by_name)
     }
 }
