@@ -42,7 +42,8 @@ fn copy_engine(target: &Path, own_bug: Option<&Path>) -> Result<()> {
         bugs.iter_mut().for_each(|bug| bug.changes.clear());
         modules = without_warnings(&modules);
     }
-    let mutant_module = include_str!("mutant.rs").to_owned() + &constants(&bugs);
+    let mut mutant_module = include_str!("mutant.rs").to_owned() + &constants(&bugs);
+    mutant_module += &format!("\nconst HAS_OWN_BUG: bool = {};\n", own_bug.is_some());
     replacements.insert("src/modules.rs".to_owned(), modules);
     replacements.insert("src/mutant.rs".to_owned(), mutant_module);
     apply::copy_with_bugs(package, target, &bugs, replacements)

@@ -46,6 +46,19 @@ pub fn is_active(name: &str) -> bool {
     }
 }
 
+/// Returns true if a bug is active that the node's own assertions must leave to another checker.
+pub(crate) fn tests_another_checker() -> bool {
+    if matches!(SELECTION.get(), Selection::Undecided) {
+        set_from_environment();
+    }
+    match SELECTION.get() {
+        Selection::Bug(active) => !INVARIANTS.contains(&active),
+        // The simulators and models try the user's bug in a release build. In the engine's tests,
+        // the assertions stay on, because some tests are about them.
+        Selection::NoBug | Selection::Undecided => HAS_OWN_BUG && !cfg!(debug_assertions),
+    }
+}
+
 /// Activates the bug that [`VARIABLE`] names, or none. Returns its name.
 #[cold]
 fn set_from_environment() -> Option<String> {

@@ -11,7 +11,8 @@
 //!
 //! 1. If another process serves the folder, this one is its client.
 //! 2. Otherwise it starts the node when its [`Role`] needs one.
-//! 3. A node that fails gives up the folder. Its process tries again after a backoff.
+//! 3. A node that fails gives up the folder. Its process tries again after a backoff. If the node
+//!    has broken an invariant, each such start fails before it takes the lock.
 //! 4. A process that has written never starts a node in a folder that has replaced its own.
 //! 5. A server comes first. Others hand the folder over, and its clients wait while it restarts.
 

@@ -52,6 +52,9 @@ fn storage_contract_violation_panics_with_the_reason() {
         panics(|storage| storage.write(&batch(0..=0, 1, 0)).unwrap()),
         panics(|storage| storage.write(&apart).unwrap()),
         panics(|storage| storage.write(&batch(4..=4, 1, 5)).unwrap()),
+        panics(|storage| {
+            storage.write(&Batch { reset: Some((3, 1)), ..Batch::default() }).unwrap()
+        }),
         panics(|storage| storage.compact(3).unwrap()),
         panics(|storage| storage.save_identity(&[0; IDENTITY_BYTES_MAX + 1]).unwrap()),
     ];
@@ -61,6 +64,7 @@ fn storage_contract_violation_panics_with_the_reason() {
         "entry 0 does not follow",
         "consecutive",
         "commit 5 is beyond 4",
+        "a snapshot is saved before it replaces the log",
         "a snapshot must cover the compacted entries",
         "keeps the identity small",
     ];

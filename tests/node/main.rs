@@ -28,6 +28,8 @@ mod everyday;
 mod forks;
 mod http;
 mod hung_disks;
+#[cfg(deliberate_bugs)]
+mod invariant_mutants;
 mod lifecycle;
 mod logs;
 mod membership;

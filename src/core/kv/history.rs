@@ -14,9 +14,15 @@ use super::key::QualifiedKey;
 use super::record::{Record, byte_string_len, encoded_len};
 use crate::core::types::codec::varint_len;
 use crate::core::types::entry::{Entry, Event, EventKind};
+use crate::core::types::invariant::{Invariant, assert_invariant, is_under_test};
 #[cfg(any(feature = "node", feature = "store"))]
 use crate::core::types::limits::limit;
 use crate::core::types::limits::{HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX, exceeds};
+
+pub(super) const HISTORY_HAS_NO_GAP: Invariant = Invariant {
+    name: "the revisions in the history are consecutive",
+    reason: "a watch finds its next change by its position",
+};
 
 /// Changes that one command made to the entries. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,7 +156,15 @@ impl History {
 
     /// Appends the changes of the next revision. Drops the oldest revisions if the history is too large.
     pub fn push(&mut self, change: RevisionChange) {
-        assert_eq!(change.revision, self.newest_revision() + 1, "revisions are consecutive");
+        if is_under_test() {
+            assert_invariant!(
+                HISTORY_HAS_NO_GAP,
+                change.revision == self.newest_revision() + 1,
+                "revision {} follows {}",
+                change.revision,
+                self.newest_revision()
+            );
+        }
         let stored = StoredChange { size_bytes: change.size_bytes(), hash: change.hash(), change };
         self.size_bytes += stored.size_bytes;
         self.encoded_bytes += encoded_events_len(&stored.change.events);

@@ -20,6 +20,7 @@ use super::history::{History, KeyEvent, RevisionChange};
 use super::key::QualifiedKey;
 use super::packed::Packed;
 use super::record::Record;
+use super::self_check::{Summary, check_command};
 use super::session::{Admission, CachedResult, Sessions};
 use super::wire::{FIRST_FORMAT, SHAPES_FORMAT};
 use super::writes_hash::WritesHash;
@@ -27,6 +28,7 @@ use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::Writer;
 use crate::core::types::entry::{Condition, EventKind, Version};
 use crate::core::types::increment::Increment;
+use crate::core::types::invariant::{checks_itself, is_under_test};
 use crate::core::types::limits::{REMOVALS_MAX, limit, reaches};
 use crate::core::types::value::Encoded;
 
@@ -90,13 +92,23 @@ impl StateMachine {
     ///
     /// A retried command of a client session is not executed again, and gets the original result.
     pub fn apply(&mut self, index: u64, stamp: UnixMillis, command: &Command) -> ApplyResult {
+        let before = (is_under_test() && checks_itself()).then(|| self.summary());
+
         // The clock of a new leader may be slow, but log time never goes back.
         self.log_time = self.log_time.max(stamp);
 
-        match command.session {
+        let result = match command.session {
             Some(session) => self.execute_once(index, session, &command.action),
             None => self.execute(index, &command.action),
+        };
+        if let Some(before) = before {
+            check_command(before, self.summary(), &result.reply, result.repeats.is_some());
         }
+        result
+    }
+
+    const fn summary(&self) -> Summary {
+        Summary { log_time: self.log_time, revision: self.revision, entries: self.entries.digest() }
     }
 
     /// Executes a client's action at most once. A retry gets the cached result of the first execution.

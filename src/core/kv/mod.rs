@@ -53,6 +53,7 @@ mod packed;
 mod page;
 mod reads;
 mod record;
+mod self_check;
 mod session;
 mod snapshot;
 #[cfg(any(feature = "node", feature = "store"))]

@@ -23,7 +23,13 @@ use super::wire::{decode_result, encode_result, encode_session_id};
 use super::writes_hash::WritesHash;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::{DecodeError, Reader, Writer};
+use crate::core::types::invariant::{Invariant, assert_invariant, checks_itself, is_under_test};
 use crate::core::types::limits::{CLIENT_SESSIONS_MAX, SESSION_REPLIES_MAX, exceeds, limit};
+
+pub(super) const EXECUTED_ONCE: Invariant = Invariant {
+    name: "a command is executed at most once",
+    reason: "a client repeats a write whose answer it has missed",
+};
 
 /// Byte that announces the hash of a cached result. No encoded result starts with it.
 const HASH_FOLLOWS: u8 = 0xff;
@@ -114,7 +120,9 @@ impl Sessions {
         let Some(session) = self.sessions.get_mut(&stamp.session) else { return };
         self.digest.add_hash(result_hash(stamp.session, stamp.seq, &cached));
         let previous = Arc::make_mut(session).results.insert(stamp.seq, cached);
-        debug_assert!(previous.is_none(), "a command is executed at most once");
+        if is_under_test() && checks_itself() {
+            assert_invariant!(EXECUTED_ONCE, previous.is_none(), "{stamp:?} has a result already");
+        }
     }
 
     #[cfg(feature = "raft")]

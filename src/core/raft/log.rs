@@ -19,7 +19,13 @@ use super::state::SnapshotState;
 use crate::core::kv::LogEntry;
 use crate::core::storage::{HardState, StoredEntry};
 use crate::core::types::clock::UnixMillis;
+use crate::core::types::invariant::{Invariant, assert_invariant};
 use crate::core::types::limits::{RAFT_MESSAGE_BYTES_MAX, crossed};
+
+pub(super) const LOG_HAS_NO_GAP: Invariant = Invariant {
+    name: "the entries in memory are consecutive",
+    reason: "the log finds an entry by its position",
+};
 
 /// Log entries of a node since its last compaction.
 #[derive(Debug)]
@@ -185,9 +191,13 @@ impl Log {
     /// Appends entries, after removing all existing entries at or after the first new index.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
-        assert!(
+        assert_invariant!(
+            LOG_HAS_NO_GAP,
             self.first_index() <= first.index && first.index <= self.last_index() + 1,
-            "entries are consecutive"
+            "entry {} goes into a log from {} to {}",
+            first.index,
+            self.first_index(),
+            self.last_index()
         );
 
         // A new leader may overwrite uncommitted entries, so truncate the log first.

@@ -26,7 +26,9 @@
 //!    entries are written.
 //! 8. Treat a [`Success::Read`] as valid for the state machine as it is when the response is
 //!    polled.
-//! 9. If this module panics, stop the node and restart it from its storage.
+//! 9. If this module panics, drop the node with its unsent messages and the writes that have not
+//!    begun. To the cluster, that is a crash. The node asserts its invariants, and the panic of a
+//!    broken one names it. That is a bug, so report it, and leave the restart to an operator.
 //!
 //! # Guarantees
 //! - **A node sends a message only after the state it depends on is durable.** After a change of

@@ -60,6 +60,7 @@ pub use error::{Damage, StorageError};
 pub(crate) use files::FileRole;
 pub use mem::{MemDisk, UnsyncedChange};
 
+use crate::core::types::invariant::{Invariant, assert_invariant};
 use crate::core::types::limits::{IDENTITY_BYTES_MAX, SEGMENT_BYTES};
 use batch::Position;
 use files::Files;
@@ -67,6 +68,11 @@ use repair::repair_and_open_wal;
 use wal::Wal;
 
 pub use crate::old_names::storage::*;
+
+const COMPACTION_HAS_A_SNAPSHOT: Invariant = Invariant {
+    name: "a snapshot must cover the compacted entries",
+    reason: "the folder would have no copy of them",
+};
 
 /// Settings of the storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -180,6 +186,7 @@ impl<D: Disk> Storage<D> {
     /// # Panics
     /// - If the previous batch was not synced.
     /// - If the batch would leave a gap in the log.
+    /// - If the batch resets the log to a snapshot that was not saved.
     /// - If the commit index refers to an entry that is neither in the log nor in a snapshot.
     pub fn write(&mut self, batch: &Batch) -> Result<(), StorageError> {
         let snapshot_index = self.newest_snapshot_index();
@@ -297,9 +304,11 @@ impl<D: Disk> Storage<D> {
     /// # Panics
     /// If no saved snapshot covers `index`.
     pub fn compact(&mut self, index: u64) -> Result<(), StorageError> {
-        assert!(
+        assert_invariant!(
+            COMPACTION_HAS_A_SNAPSHOT,
             index <= self.newest_snapshot_index(),
-            "a snapshot must cover the compacted entries"
+            "the log is compacted up to {index}, and the snapshot ends at {}",
+            self.newest_snapshot_index()
         );
         self.run_unless_failed(|storage| {
             storage.remove_old_snapshots()?;

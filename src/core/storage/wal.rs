@@ -26,7 +26,29 @@ use super::disk::{Disk, SECTOR_BYTES, sync_folder};
 use super::recovery::{RecoveredLog, Segment};
 use super::sector::{self, BatchAddress};
 use super::segment::{FIRST_BATCH_SECTOR, FIRST_SEGMENT, Header, segment_name};
+use crate::core::types::invariant::{Invariant, assert_invariant, checks_itself};
 use crate::core::types::limits::{BATCH_BYTES_MAX, SEGMENT_BYTES, crossed, limit};
+
+const ONE_UNSYNCED_BATCH: Invariant = Invariant {
+    name: "a batch is written only when the one before it was synced",
+    reason: "recovery tells a torn write from damage by its place at the end of the log",
+};
+const NO_GAP: Invariant = Invariant {
+    name: "the entries on disk are consecutive",
+    reason: "recovery rejects a log with a gap",
+};
+const COMMIT_IS_STORED: Invariant = Invariant {
+    name: "the saved commit index lies within the log or a snapshot",
+    reason: "recovery rejects a log that lacks committed entries",
+};
+const RESET_HAS_A_SNAPSHOT: Invariant = Invariant {
+    name: "a snapshot is saved before it replaces the log",
+    reason: "after a crash, the folder would have neither",
+};
+const BATCH_FITS: Invariant = Invariant {
+    name: "a batch and an end marker fit into their segment",
+    reason: "recovery reads no sector beyond the size in the segment's header",
+};
 
 /// Write-ahead log of a Raft member, open for appending.
 #[derive(Debug, Default)]
@@ -108,10 +130,21 @@ impl Wal {
         batch: &Batch,
         newest_snapshot_index: u64,
     ) -> Result<(), StorageError> {
-        assert!(
+        assert_invariant!(
+            ONE_UNSYNCED_BATCH,
             !self.has_unsynced_batch,
-            "a batch is written only when the one before it was synced"
+            "batch {} is not synced",
+            self.next_batch_number - 1
         );
+        if let Some((index, _)) = batch.reset
+            && checks_itself()
+        {
+            assert_invariant!(
+                RESET_HAS_A_SNAPSHOT,
+                index <= newest_snapshot_index,
+                "the log restarts after {index}, and the snapshot ends at {newest_snapshot_index}"
+            );
+        }
 
         // The new entries follow our last entry, unless the batch replaces the log with a snapshot.
         let snapshot_position = self.take_snapshot_to_install(batch);
@@ -122,7 +155,8 @@ impl Wal {
         let hard_state = batch.hard_state.unwrap_or(self.hard_state);
         let commit_index = hard_state.commit;
         let max_stored_index = new_last_entry.index.max(newest_snapshot_index);
-        assert!(
+        assert_invariant!(
+            COMMIT_IS_STORED,
             commit_index <= max_stored_index,
             "commit {commit_index} is beyond {max_stored_index}"
         );
@@ -232,10 +266,20 @@ impl Wal {
 
     /// Writes an encoded batch to the last segment, which has enough free sectors.
     fn append<D: Disk>(&mut self, disk: &mut D, bytes: &[u8]) -> Result<(), StorageError> {
+        let sectors = sector::sectors_needed(bytes.len()) as u32;
+        if checks_itself() {
+            assert_invariant!(
+                BATCH_FITS,
+                self.has_room_for(sectors),
+                "{sectors} sectors start at sector {} of {}",
+                self.next_sector,
+                self.last_segment_sectors
+            );
+        }
         let address = self.next_batch_address();
         sector::encode(&mut self.buffer, address, bytes);
         disk.write(&self.last_segment_name, sector_offset(self.next_sector), &self.buffer)?;
-        self.next_sector += sector::sectors_needed(bytes.len()) as u32;
+        self.next_sector += sectors;
         self.next_batch_number += 1;
         Ok(())
     }
@@ -353,14 +397,20 @@ fn last_entry_after_appending(log_end: Position, entries: &[StoredEntry]) -> Pos
     let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return log_end };
 
     // The entries may overwrite the end of the log, but must not leave a gap.
-    assert!(
+    assert_invariant!(
+        NO_GAP,
         (1..=log_end.index + 1).contains(&first.index),
         "entry {} does not follow the log, which ends with {}",
         first.index,
         log_end.index,
     );
     for (entry, expected_index) in entries.iter().zip(first.index..) {
-        assert_eq!(entry.index, expected_index, "the entries of a batch are consecutive");
+        assert_invariant!(
+            NO_GAP,
+            entry.index == expected_index,
+            "a batch has entry {} in place of {expected_index}",
+            entry.index
+        );
     }
     Position { index: last.index, term: last.term }
 }
@@ -425,3 +475,18 @@ const END_MARKER_SECTORS: u32 = 1;
 pub(super) const SPARE: &str = "spare.new";
 
 static ZEROS: [u8; 1 << 18] = [0; 1 << 18];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::storage::MemDisk;
+    use crate::core::types::invariant::broken_by;
+
+    #[test]
+    fn batch_beyond_the_end_of_its_segment_breaks_an_invariant() {
+        let mut disk = MemDisk::new();
+        let mut wal = Wal::create(&mut disk, 3 * SECTOR_BYTES).unwrap();
+        assert_eq!(broken_by(|| wal.append(&mut disk, b"fits").unwrap()), None);
+        assert_eq!(broken_by(|| wal.append(&mut disk, b"too much").unwrap()), Some(&BATCH_FITS));
+    }
+}

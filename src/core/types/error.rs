@@ -266,6 +266,13 @@ impl Error {
         self
     }
 
+    /// Replaces the message, and keeps the rest.
+    #[cfg(all(feature = "node", feature = "store"))]
+    pub(crate) fn with_message(mut self, message: &str) -> Self {
+        message.clone_into(&mut self.0.message);
+        self
+    }
+
     /// Returns the kind.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {

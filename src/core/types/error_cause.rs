@@ -6,6 +6,8 @@
 /// What has made an operation fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
+    /// The node has found a bug in itself, and this process does not start it again.
+    BrokenInvariant,
     /// The clocks of the replicas differ too much, or one was set back.
     Clock,
     /// Another transaction of PostgreSQL conflicts with the call.
@@ -46,6 +48,7 @@ pub(crate) enum Cause {
 
 /// The `details.reason` of each cause that has one. Programs and other releases rely on these words.
 const REASONS: &[(Cause, &str)] = &[
+    (Cause::BrokenInvariant, "broken_invariant"),
     (Cause::Clock, "clock"),
     (Cause::Contended, "contended"),
     (Cause::FolderLost, "folder_lost"),
@@ -86,6 +89,8 @@ impl Cause {
             }
             // Only the caller can find out what has become of its write.
             Self::Forgotten | Self::SessionExpired => true,
+            // Only a restart of the program brings the node back.
+            Self::BrokenInvariant => true,
             // An operator has to change something.
             Self::FolderLost | Self::Full | Self::NoTokens | Self::ReadOnly | Self::Tombstones => {
                 true

@@ -1,7 +1,8 @@
 //! The types that every other module shares. They import only each other.
 //!
 //! Read `value` and `entry` (what a store holds), `error`, then `clock` and `hlc` (time) and
-//! `codec` (the primitives of all formats). `limits` has the limits that users can meet.
+//! `codec` (the primitives of all formats). `limits` has the limits that users can meet, and
+//! `invariant` the assertions with which a node checks itself.
 
 pub mod clock;
 #[doc(hidden)]
@@ -16,6 +17,7 @@ pub mod fault_errors;
 pub(crate) mod footprint;
 pub mod hlc;
 pub(crate) mod increment;
+pub(crate) mod invariant;
 pub mod keyspace;
 pub mod limits;
 #[cfg(any(feature = "explain", feature = "node"))]

@@ -7,6 +7,7 @@ use tokio::time::sleep;
 
 use super::options::NodeObserver;
 use crate::core::storage::{Disk, Storage, StorageError};
+use crate::core::types::invariant::Alarm;
 
 /// Wrapper that runs the blocking operations of a storage on a separate thread, one at a time.
 ///
@@ -16,11 +17,12 @@ pub(super) struct AsyncStorage<D> {
     storage: Option<Storage<D>>,
     /// Source of the latency of a simulated disk. None in production.
     observer: Option<Arc<dyn NodeObserver>>,
+    alarm: Alarm,
 }
 
 impl<D: Disk + Send + 'static> AsyncStorage<D> {
-    pub fn new(storage: Storage<D>, observer: Option<Arc<dyn NodeObserver>>) -> Self {
-        Self { storage: Some(storage), observer }
+    pub fn new(storage: Storage<D>, observer: Option<Arc<dyn NodeObserver>>, alarm: Alarm) -> Self {
+        Self { storage: Some(storage), observer, alarm }
     }
 
     /// Returns a future that runs disk work on a separate thread, beside the other operations.
@@ -31,11 +33,12 @@ impl<D: Disk + Send + 'static> AsyncStorage<D> {
         work: F,
     ) -> impl Future<Output = Result<T, String>> + Send + use<D, T, F> {
         let latency = self.observer.as_ref().map(|observer| observer.disk_wait());
+        let alarm = self.alarm.clone();
         async move {
             if let Some(latency) = latency {
                 sleep(latency).await;
             }
-            run_blocking(work).await
+            run_blocking(alarm, work).await
         }
     }
 
@@ -75,12 +78,42 @@ impl<D: Disk + Send + 'static> AsyncStorage<D> {
 }
 
 /// Runs an operation that blocks, such as a write to a file, on a separate thread.
+///
+/// Every change of a running node's disks passes here, and none begins after a broken invariant.
 pub(super) async fn run_blocking<T: Send + 'static>(
+    alarm: Alarm,
     operation: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
 ) -> Result<T, String> {
-    match spawn_blocking(operation).await {
-        Ok(result) => result.map_err(|error| error.to_string()),
+    let watched = move || match alarm.broken() {
+        Some(broken) => Err(broken.to_string()),
+        None => alarm.watch(operation).map_err(|error| error.to_string()),
+    };
+    match spawn_blocking(watched).await {
+        Ok(result) => result,
         // The runtime has ended, or the operation has panicked.
         Err(_) => Err("a disk operation was interrupted".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::storage::{MemDisk, StorageOptions};
+
+    #[tokio::test]
+    async fn no_operation_begins_after_a_broken_invariant() {
+        let alarm = Alarm::default();
+        let open = || {
+            let (storage, _) = Storage::open(MemDisk::new(), StorageOptions::default()).unwrap();
+            AsyncStorage::new(storage, None, alarm.clone())
+        };
+        let mut of_raft = open();
+        let mut of_replicas = open();
+        of_replicas.run(|storage| storage.save_identity(b"before")).await.unwrap();
+
+        // No snapshot covers this index.
+        of_raft.run(|storage| storage.compact(1)).await.unwrap_err();
+        let refusal = of_replicas.run(|storage| storage.save_identity(b"after")).await.unwrap_err();
+        assert!(refusal.contains("a snapshot must cover the compacted entries"), "{refusal}");
     }
 }

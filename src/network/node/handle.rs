@@ -13,6 +13,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use crate::core::kv::{Command, StateMachine, WatchIndex};
 use crate::core::raft::{Failure, FailureReason, LOSES_LONG_MESSAGES, Request, RequestId, Success};
 use crate::core::types::clock::Clock;
+use crate::core::types::invariant::Alarm;
 use crate::network::protocol::{AppliedWrite, MemberStatus, NodeStatus, Phase, StoreRow};
 
 use super::driver_inbox::{DetailedStatus, Input, PendingRequest, ResponseSender, StatusAsker};
@@ -52,6 +53,7 @@ pub struct NodeHandle {
     pub(super) configured_stores: Arc<[StoreRow]>,
     /// `raft.clock_bound` and `raft.election_timeout`, in milliseconds.
     pub(super) timing_ms: [u64; 2],
+    pub(crate) alarm: Alarm,
 }
 
 /// The permission of a sole member to read its published state without asking it.
@@ -123,6 +125,7 @@ impl NodeHandle {
         Self {
             inbox,
             status,
+            alarm: crdt.alarm.clone(),
             crdt,
             published,
             watches: WatchIndex::default(),
@@ -295,6 +298,10 @@ impl NodeHandle {
         let mut published = self.published.clone();
         let stopped = published.wait_for(|published| published.stopped.is_some()).await;
         let reason = stopped.ok().and_then(|published| published.stopped.clone());
+        // The state that a panic leaves behind says nothing about its cause.
+        if let Some(broken) = self.alarm.broken() {
+            return broken.to_string();
+        }
         // The driver publishes a reason unless it panics.
         reason.unwrap_or_else(|| PANICKED.to_owned())
     }

@@ -38,6 +38,7 @@ use crate::adapters::transport::{
     connect_within,
 };
 use crate::core::raft::{ClusterId, Envelope, RaftId};
+use crate::core::types::invariant::Alarm;
 use crate::core::types::limits::{LINK_BYTES_MAX, crossed, exceeds, limit, reaches};
 
 /// Time limit for one attempt to connect, including the handshake. It grows with the election timeout.
@@ -81,6 +82,7 @@ pub(super) struct Links {
     seeds: Vec<String>,
     links: BTreeMap<String, Link>,
     pub addresses: PeerAddresses,
+    alarm: Alarm,
 }
 
 /// Data for the handshake with another node: the cluster's secret, and this node's name and ids.
@@ -146,6 +148,7 @@ impl Links {
         metrics: Arc<Metrics>,
         format_phase: watch::Receiver<FormatPhase>,
         slow_links: SlowLinks,
+        alarm: Alarm,
     ) -> Self {
         // To connect to a peer, we need the cluster's secret and a greeting that introduces us.
         let secret = options.network.as_ref().map(|network| network.secret.clone());
@@ -161,6 +164,7 @@ impl Links {
             seeds: options.network.iter().flat_map(|network| network.join.clone()).collect(),
             links: BTreeMap::new(),
             addresses: PeerAddresses::new(options.connection_timeout()),
+            alarm,
         }
     }
 
@@ -234,6 +238,10 @@ impl Links {
     pub fn send_in_lane(&mut self, address: &str, frame: Frame, is_bulk: bool) {
         // A node that runs without a network has no credentials, and sends nothing.
         let Some(credentials) = &self.credentials else { return };
+        // Another task may have broken an invariant, and this one has not ended yet.
+        if self.alarm.broken().is_some() {
+            return;
+        }
         let accepts_no_connections = address.is_empty();
         let is_this_node = address == credentials.greeting.address;
         if accepts_no_connections || is_this_node {
@@ -543,11 +551,53 @@ fn report_lost<'a>(
 
 #[cfg(test)]
 mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
     use tokio::net::TcpListener;
     use tokio::time::timeout;
 
     use super::*;
     use crate::adapters::transport::{Role, accept};
+    use crate::core::storage::{MemDisk, Storage, StorageOptions};
+    use crate::core::types::clock::{ManualClock, UnixMillis};
+
+    #[tokio::test]
+    async fn no_frame_is_queued_after_a_broken_invariant() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let peer = listener.local_addr().unwrap().to_string();
+        let secret = Secret::parse(&"0123456789abcdef".repeat(4)).unwrap();
+        let greeting = Greeting {
+            role: Role::Peer,
+            cluster: None,
+            id: None,
+            name: "n".into(),
+            address: String::new(),
+        };
+        let (_phase, format_phase) = watch::channel(FormatPhase::Switched(2));
+        let alarm = Alarm::default();
+        let mut links = Links::new(
+            &NodeOptions::alone("n".to_owned(), Arc::new(ManualClock::new(UnixMillis(0)))),
+            greeting.clone(),
+            mpsc::channel(1).0.downgrade(),
+            Arc::default(),
+            format_phase.clone(),
+            SlowLinks::default(),
+            alarm.clone(),
+        );
+        links.credentials = Some(Credentials { secret, greeting, format_phase });
+
+        // The test never yields, so the frames stay in their queue.
+        let mut queued_bytes_after_sending = || {
+            links.send_frame(&peer, Frame::Gossip("x".into()));
+            links.links[&peer].quick.status.queued_bytes.load(Ordering::Relaxed)
+        };
+        let before = queued_bytes_after_sending();
+        assert!(before > 0);
+        let (mut storage, _) = Storage::open(MemDisk::new(), StorageOptions::default()).unwrap();
+        let compact_without_snapshot = AssertUnwindSafe(|| alarm.watch(|| storage.compact(1)));
+        catch_unwind(compact_without_snapshot).unwrap_err();
+        assert_eq!(queued_bytes_after_sending(), before);
+    }
 
     #[tokio::test]
     async fn link_connects_again_if_its_peer_reads_nothing() {

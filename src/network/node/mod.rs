@@ -8,6 +8,7 @@
 //! Each module is built only on modules that come before it in this list:
 //!
 //! - `options`, `metrics` and `events`: the settings of a node, and records of what happens.
+//! - `broken_nodes`: the end of a node that has broken an invariant.
 //! - `format`: the format version of the cluster.
 //! - `health`: whether the disks and the replication make progress.
 //! - `metadata`: what nodes publish about themselves, for example whether they may vote.
@@ -32,6 +33,7 @@
 //! 6. A disk failure stops the node. Its caller may open it again.
 //! 7. The driver publishes the state machine before it sends responses, so that a confirmed read
 //!    finds all earlier writes.
+//! 8. A panic ends the node. After a broken invariant, this process does not open it again.
 //!
 //! A node needs no orderly shutdown: each start recovers from the storage, as after a crash.
 //!
@@ -41,6 +43,7 @@
 mod addresses;
 mod async_storage;
 mod backup;
+mod broken_nodes;
 pub(crate) mod catalog;
 mod client_connections;
 mod driver_inbox;
@@ -95,6 +98,8 @@ pub use backup::{BACKUP_HEAD, read_backup};
 pub(crate) use backup::{BACKUP_HEAD_WITH_REPLICA, replica_parts};
 #[cfg(feature = "cli")]
 pub(crate) use backup::{ReplicaEntry, read_whole_backup};
+#[cfg(feature = "store")]
+pub(crate) use broken_nodes::check_may_start;
 pub use driver_inbox::DetailedStatus;
 use driver_inbox::{Input, status_channel};
 use events::NODE;
@@ -211,7 +216,8 @@ impl ClusterNode {
     ///
     /// # Errors
     /// - `UNAVAILABLE` if another process uses a directory, the disk is full, or an address is in
-    ///   use.
+    ///   use. Also if a node of this process has broken an invariant at the same
+    ///   [location](crate::storage::Disk::location).
     /// - `INVALID` if a directory has another format version, or contains data of another node.
     /// - `INTERNAL` if a directory is damaged or the disk fails.
     pub async fn open_on<D: SharedDisk + Send + 'static>(
@@ -231,12 +237,15 @@ impl ClusterNode {
         configured_stores: Vec<StoreRow>,
     ) -> Result<Self> {
         let metadata = PublishedMetadata::from_options(&options)?.encode();
+        let alarm = broken_nodes::register(&raft)?;
         let mut monitor = HealthMonitor::default();
         let disk_timer = monitor.watch_disk(&raft, DiskContent::RaftLog);
         let (storage, recovered, identity) = open_storage(raft, options.storage, random.id).await?;
         let mut disk = None;
         if let Some(crdt) = crdt {
-            disk = Some(replica_driver::open_disk(crdt, &mut monitor, &options, &identity).await?);
+            let opening =
+                replica_driver::open_disk(crdt, &mut monitor, &options, &identity, &alarm);
+            disk = Some(opening.await?);
         }
 
         // Raft publishes the members to the CRDT replicas, and gossip reports which nodes are up.
@@ -249,9 +258,14 @@ impl ClusterNode {
         let (status, status_queue) = status_channel();
         let published = watch::Sender::new(PublishedState::empty());
         let format_phase = watch::Sender::new(FormatPhase::at_start(recovered.identity.as_deref()));
-        let (phase, health) = (format_phase.subscribe(), monitor.health.subscribe());
-        let (crdt, channels) =
-            replica_driver::channels(&options, disk.is_some(), phase, health, members.subscribe());
+        let (crdt, channels) = replica_driver::channels(
+            &options,
+            disk.is_some(),
+            format_phase.subscribe(),
+            monitor.health.subscribe(),
+            members.subscribe(),
+            &alarm,
+        );
         let states = (published.subscribe(), format_phase.subscribe(), monitor.health.subscribe());
         let handle = NodeHandle::new(&options, inbox, status, crdt, states, configured_stores);
 
@@ -268,8 +282,10 @@ impl ClusterNode {
             gossip: gossip_sender,
             metrics: Arc::clone(&handle.metrics),
             driver: handle.inbox.downgrade(),
+            alarm: alarm.clone(),
         };
         let driver = Driver {
+            alarm,
             links,
             options,
             identity,
@@ -342,7 +358,11 @@ impl ClusterNode {
     /// # Errors
     /// Returns the reason if the node has stopped because of a failure, such as a broken disk.
     pub async fn ended(&mut self) -> Result<()> {
-        match (&mut self.driver).await {
+        let result = (&mut self.driver).await;
+        if let Some(broken) = self.handle.alarm.broken() {
+            return Err(broken.to_error());
+        }
+        match result {
             Ok(Ok(())) => Ok(()),
             Ok(Err(why)) => Err(Error::unavailable(format!("the node has stopped: {why}"))),
             Err(error) => Err(Error::internal(format!("the node has stopped: {error}"))),
@@ -453,6 +473,7 @@ fn new_links(options: &NodeOptions, identity: &Identity, node: &NodeHandle) -> L
         Arc::clone(&node.metrics),
         node.format_phase.clone(),
         node.slow_links.clone(),
+        node.alarm.clone(),
     )
 }
 

@@ -31,7 +31,7 @@ impl OpenNode {
     /// waits some seconds for it.
     ///
     /// # Errors
-    /// - `UNAVAILABLE` if a folder or an address is in use.
+    /// - `UNAVAILABLE` if a folder or an address is in use, or if the node has broken an invariant in this process.
     /// - `INVALID` if the secret can't be read, the folder has the format of another version, or this build does not
     ///   support an option, such as HTTP.
     /// - `INTERNAL` if the folder is damaged.

@@ -13,7 +13,7 @@ use crate::adapters::storage_fs::{FolderLock, FsDisk, has_snapshot};
 use crate::core::types::error::{Error, Result};
 #[cfg(feature = "http")]
 use crate::network::http::{HttpListener, HttpServer};
-use crate::network::node::{ClusterNode, LocalServer, NodeHandle, RandomNumbers};
+use crate::network::node::{ClusterNode, LocalServer, NodeHandle, RandomNumbers, check_may_start};
 use crate::stores::config::{ClusterOptions, RegistryEntry};
 
 /// Time between two checks that the node still has its folders.
@@ -68,6 +68,7 @@ impl RunningNode {
         reject_unsupported_eviction(options)?;
         let node_options = node_options(options, entries)?;
         let folders = NodeFolders::new(options);
+        check_may_start(&folders.raft_dir)?;
         folders.check_no_data_is_left_behind()?;
         folders.check_writable()?;
         folders.check_identity()?;
@@ -128,6 +129,7 @@ impl RunningNode {
     pub(super) fn has_stopped(&self) -> bool {
         self.is_closed()
             || self.node.handle().is_closed()
+            || self.node.handle().alarm.broken().is_some()
             || self.locks.iter().any(|it| it.loss().is_some())
     }
 

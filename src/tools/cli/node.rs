@@ -72,6 +72,9 @@ async fn run(args: NodeArgs) -> Result<Exit, Error> {
         server.close().await;
     }
     engine.close().await;
+    if let Some(broken) = node.alarm.broken() {
+        return Err(broken.to_error());
+    }
     match ended {
         None => Ok(Exit::Done),
         Some(why) => Err(Error::unavailable(format!("the node has stopped: {why}"))),

@@ -13,13 +13,33 @@ use crate::core::kv::{Action, ApplyResult, Execution, LogEntry};
 use crate::core::raft::request::{AppliedCommand, RequestId, RequestOrigin, Success};
 use crate::core::raft::wire::{CONF_CHANGE, check_protobuf, read_origin, write_origin};
 use crate::core::types::codec::{Reader, Writer};
+use crate::core::types::invariant::{Invariant, assert_invariant};
+
+pub(super) const APPLIED_IN_ORDER: Invariant = Invariant {
+    name: "entries are applied in order",
+    reason: "the state machine would differ from those of the other members",
+};
 
 impl Node {
     /// Applies committed entries in log order.
     pub(super) fn apply_entries(&mut self, entries: Vec<Entry>) {
         let Some(last_index) = entries.last().map(|entry| entry.index) else { return };
+
+        // raft-rs takes an entry as durable if an earlier write had its index and term. It passes a
+        // snapshot on its way to the disk only if a leader has sent two different logs in one term.
+        if self.is_installing_snapshot() {
+            return self.stop("the leader's snapshot contradicts the entries that it has sent");
+        }
+        self.self_check.check_applicable(last_index, self.commit());
+
         for entry in entries {
-            assert_eq!(entry.index, self.applied_index + 1, "entries are applied in order");
+            assert_invariant!(
+                APPLIED_IN_ORDER,
+                entry.index == self.applied_index + 1,
+                "entry {} follows {}",
+                entry.index,
+                self.applied_index
+            );
             self.applied_index = entry.index;
 
             // If this entry has replaced a write that we proposed as leader, retry that write.

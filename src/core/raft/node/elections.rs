@@ -23,6 +23,9 @@ use crate::core::types::clock::UnixMillis;
 /// That is enough time for two campaigns of its own.
 const PRIORITY_TIMEOUTS: usize = 4;
 
+/// Highest term that a node takes from a message. Elections could make a higher one overflow.
+const TERM_MAX: u64 = u64::MAX / 2;
+
 /// Term, role and leader of a node at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ElectionState {
@@ -73,6 +76,11 @@ impl Node {
         // field names the new leader.
         let kind = message.get_msg_type();
         if message.from != from.0 && kind != MessageType::MsgTransferLeader {
+            return;
+        }
+
+        // raft-rs trusts its peers, and would pass their mistakes on to our log.
+        if message.term > TERM_MAX || (kind == MessageType::MsgAppend && has_gap(&message)) {
             return;
         }
 
@@ -256,4 +264,10 @@ impl Node {
         // The leader timestamps all commands, so a node with a wrong wall clock must not lead.
         !self.was_clock_recently_wrong(now)
     }
+}
+
+/// Returns true unless the entries of an append directly follow its index, and each other.
+fn has_gap(append: &Message) -> bool {
+    let mut entries = append.entries.iter().zip(1..);
+    entries.any(|(entry, distance)| append.index.checked_add(distance) != Some(entry.index))
 }

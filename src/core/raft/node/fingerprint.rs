@@ -52,6 +52,8 @@ impl Node {
             snapshot_receiver,
             catch_ups,
             deferred_work,
+            // It decides nothing, and only repeats what the node has written.
+            self_check: _,
             unsent_messages: _,
             disk_writes: _,
             responses: _,

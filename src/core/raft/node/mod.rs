@@ -14,6 +14,7 @@
 //! - `catch_up` keeps the entries that a follower needs after its snapshot.
 //! - `membership` changes the members.
 //! - `format` switches the cluster to a newer format version.
+//! - `self_check` asserts Raft's rules on what the node saves, sends and applies.
 //! - `leftovers` lists what the node holds for unfinished work.
 //! - `fingerprint` hashes the state for a model checker.
 
@@ -32,6 +33,7 @@ mod membership;
 mod raft_rs;
 mod reads;
 mod ready;
+mod self_check;
 mod snapshot_receiver;
 mod snapshot_sender;
 mod snapshots;
@@ -68,6 +70,7 @@ pub use membership::MemberActivity;
 use raft_rs::raft_config;
 use reads::Reads;
 use ready::DeferredWork;
+use self_check::SelfCheck;
 use snapshot_receiver::SnapshotReceiver;
 use snapshot_sender::SnapshotSender;
 use snapshots::Snapshots;
@@ -130,6 +133,7 @@ pub struct Node {
 
     /// Output of raft-rs, such as messages to send, that waits for a disk sync. Oldest first.
     deferred_work: VecDeque<DeferredWork>,
+    self_check: SelfCheck,
 
     // Queues that the `poll_*` methods drain.
     unsent_messages: VecDeque<Envelope>,
@@ -226,6 +230,7 @@ impl Node {
             options,
             stop_reason: None,
             election_state: ElectionState::new(&raw_node),
+            self_check: SelfCheck::new(raw_node.store()),
             raw_node,
             random_state: seed,
             leaderless_ticks: 0,

@@ -18,6 +18,7 @@ use raft::Ready;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 use super::disk_write::DiskWrite;
+use super::self_check::{check_log_update, is_acknowledgement};
 use super::snapshot_receiver::ReceivedSnapshot;
 use super::{Node, StateChange};
 use crate::core::raft::log::{to_hard_state, to_stored};
@@ -25,7 +26,13 @@ use crate::core::raft::message::Body;
 use crate::core::raft::request::{RequestId, Success};
 use crate::core::raft::{Now, RaftId};
 use crate::core::storage::{Batch, HardState};
+use crate::core::types::invariant::{Invariant, assert_invariant};
 use crate::core::types::limits::{RAFT_UNSYNCED_WRITES_MAX, reaches};
+
+pub(super) const APPEND_HAS_NO_GAP: Invariant = Invariant {
+    name: "an append leaves no gap in the log",
+    reason: "the follower could never accept it",
+};
 
 /// Work that the node postpones until a disk write is durable, such as sending a vote.
 ///
@@ -94,6 +101,7 @@ impl Node {
         if self.has_stopped() {
             return;
         }
+        self.self_check.record_sync(number);
         self.run_deferred_work(Some(number), now);
         self.process_raft_output(now);
     }
@@ -148,6 +156,7 @@ impl Node {
         // A crash must not erase a vote or a committed membership change that other nodes have
         // heard of. So we send no messages until these are durable.
         let (old, new) = (self.log().hard_state(), update.hard_state);
+        check_log_update(old, new, &update.entries);
         let changes_vote = new.term != old.term || new.vote != old.vote;
         let commits_member_change = committed_entries.iter().any(is_membership_change);
         let blocks_messages = changes_vote || commits_member_change;
@@ -164,6 +173,7 @@ impl Node {
         let ready_number = ready.number();
         if has_disk_write {
             let write = to_disk_write(ready_number, snapshot.as_ref(), hard_state, entries);
+            self.self_check.record_write(&write);
             self.disk_writes.push_back(write);
         }
 
@@ -226,6 +236,13 @@ impl Node {
         // Some messages, such as append acknowledgements, always wait for the disk. raft-rs calls
         // them "persisted messages".
         after_sync.extend(sorted_by_receiver(ready.take_persisted_messages()));
+
+        // While the disk queue is full, a leader that contradicts itself can replace entries before
+        // they are written. They never become durable, so the node must not acknowledge them.
+        after_sync.retain(|message| {
+            let is_current = is_acknowledgement(message) && message.term == self.term();
+            !is_current || message.index <= self.last_log_index()
+        });
         OutgoingMessages { immediate, after_sync }
     }
 
@@ -322,7 +339,8 @@ impl Node {
         }
     }
 
-    fn send_raft_message(&mut self, mut message: Message, now: Now) {
+    pub(super) fn send_raft_message(&mut self, mut message: Message, now: Now) {
+        self.self_check.check_message(&message);
         let to = RaftId(message.to);
         let kind = message.get_msg_type();
         if kind == MessageType::MsgSnapshot {
@@ -337,7 +355,12 @@ impl Node {
             && let Some(first_entry) = message.entries.first()
         {
             let previous_index = message.index;
-            assert_eq!(first_entry.index, previous_index + 1, "an append leaves no gap in the log");
+            assert_invariant!(
+                APPEND_HAS_NO_GAP,
+                first_entry.index == previous_index + 1,
+                "entry {} follows {previous_index}",
+                first_entry.index
+            );
             self.fit_window(to, message.entries.iter().map(|entry| entry.data.len()).sum());
         }
         self.transmit(to, Body::Raft(Box::new(message)), now);

@@ -148,13 +148,20 @@ impl Node {
         // raft-rs won't install the snapshot, and only replies to the leader with our commit index.
         let snapshot = message.get_snapshot();
         let commit_index = self.commit();
-        if snapshot.get_metadata().index <= commit_index {
+        let metadata = snapshot.get_metadata();
+        if metadata.index < commit_index {
             return true;
+        }
+        // At the commit index itself, raft-rs would install a snapshot of another term.
+        if metadata.index == commit_index {
+            return self.raw_node.raft.raft_log.match_term(metadata.index, metadata.term);
         }
 
         // Otherwise, we may have to install the snapshot. The message only carries its id, so we
         // must already have received all of its data, which the leader sends ahead in chunks.
+        // raft-rs goes by the metadata, and the node by the id, so the two must agree.
         let has_all_data = SnapshotId::from_raft_snapshot(snapshot)
+            .filter(|id| id.index == metadata.index && id.term == metadata.term)
             .is_some_and(|id| self.snapshot_receiver.has_all_chunks(id));
 
         // Installing the snapshot writes it to disk, so we also need room in the disk queue.

@@ -31,6 +31,11 @@ pub fn finish() -> ByLimit {
     SIMULATION.take().unwrap_or_default().crossings
 }
 
+/// Returns true between [`start`] and [`finish`] on this thread.
+pub(crate) fn is_running() -> bool {
+    SIMULATION.with_borrow(Option::is_some)
+}
+
 /// Returns the value that a limit has on this thread.
 pub fn value<T: Limit>(name: &str, real: T) -> T {
     let lowered = SIMULATION.with_borrow(|it| it.as_ref()?.lowered.get(name).copied());

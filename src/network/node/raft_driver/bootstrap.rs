@@ -101,8 +101,9 @@ impl Driver {
                 }
 
                 let Some(write) = write else { continue 'inputs };
-                let save =
-                    run_blocking(move || write.save(&mut storage).map(|()| (storage, write)));
+                let save = run_blocking(self.alarm.clone(), move || {
+                    write.save(&mut storage).map(|()| (storage, write))
+                });
                 let saved;
                 (storage, saved) = self.answer_status_during(save, &bootstrap).await?;
                 match saved {
@@ -119,7 +120,9 @@ impl Driver {
             // Once there is a cluster, the node starts from its storage, as after a restart.
             self.identity = identity;
             let options = self.options.storage;
-            let open = run_blocking(move || Storage::open(storage.into_disk(), options));
+            let open = run_blocking(self.alarm.clone(), move || {
+                Storage::open(storage.into_disk(), options)
+            });
             let (storage, recovered) = self.answer_status_during(open, &bootstrap).await?;
             return Ok(Some(MemberStart { storage, recovered, join_address, pending_requests }));
         }

@@ -59,7 +59,11 @@ impl DiskTask {
         let worker = Worker {
             next_measurement: storage.space().map(|_| Box::pin(sleep(ROOM_PERIOD))),
             reported_space: storage.space(),
-            storage: AsyncStorage::new(storage, driver.options.observer().cloned()),
+            storage: AsyncStorage::new(
+                storage,
+                driver.options.observer().cloned(),
+                driver.alarm.clone(),
+            ),
             direct_reads: Arc::clone(&driver.direct_reads),
             timer: driver.disk_timer.clone(),
             events: event_sender,

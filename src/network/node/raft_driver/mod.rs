@@ -34,6 +34,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::{debug, error, info};
 
 use super::RandomNumbers;
+use super::broken_nodes::watch_task;
 use super::driver_inbox::{DetailedStatus, Input, PendingRequest, ResponseSender, StatusQueue};
 use super::events::{DISK, NODE, RaftEvents, SNAPSHOT};
 use super::format::{FormatPhase, OlderProcesses};
@@ -56,6 +57,7 @@ use crate::core::raft::{
     self, Body, Envelope, Failure, FailureReason, Identity, Member, Now, REMOVED, RaftId, RequestId,
 };
 use crate::core::storage::{Recovered, SharedDisk, Storage};
+use crate::core::types::invariant::Alarm;
 use crate::core::types::limits::{NODE_STALL_MS_MAX, exceeds, limit, reaches};
 use bootstrap::{MemberStart, fail_requests};
 use commit_notices::CommitNotices;
@@ -75,6 +77,7 @@ const APPLIED_IN_PLACE_MAX: u64 = 2_048;
 pub(super) struct Driver {
     pub options: NodeOptions,
     pub identity: Identity,
+    pub alarm: Alarm,
     pub links: Links,
     pub metrics: Arc<Metrics>,
     pub inbox: mpsc::Receiver<Input>,
@@ -157,8 +160,9 @@ impl Driver {
     ) -> Result<(), String> {
         let state_sender = self.state_sender.clone();
         let name = self.options.name.clone();
+        let alarm = self.alarm.clone();
 
-        let result = self.bootstrap_and_run(storage, recovered).await;
+        let result = watch_task(&alarm, self.bootstrap_and_run(storage, recovered)).await;
         match &result {
             Ok(()) => info!(target: NODE, node = name, "has stopped on request"),
             Err(why) => error!(target: NODE, node = name, why, "has stopped"),
@@ -229,6 +233,7 @@ impl RunningMember {
             (identity.clone(), options.raft.clone(), random.seed, driver.now());
         let is_observed = options.observer().is_some();
         let configured = driver.quota;
+        let alarm = driver.alarm.clone();
         let created = spawn_blocking(move || {
             let mut quota = raft::Quota::default();
             if configured != Some(u64::MAX) {
@@ -237,7 +242,8 @@ impl RunningMember {
                 quota.memory_bytes =
                     system::memory_bytes().inspect(|it| storage.fit_into_memory(*it));
             }
-            (raft::Node::start(&own, raft, recovered, seed, now, is_observed, quota), storage)
+            let start = || raft::Node::start(&own, raft, recovered, seed, now, is_observed, quota);
+            (alarm.watch(start), storage)
         });
         let (node, storage) = created.await.map_err(|error| error.to_string())?;
         let mut node = node.map_err(|error| error.to_string())?;
@@ -297,7 +303,8 @@ impl RunningMember {
                     if inputs.iter().any(is_chunk) {
                         // Decoding a snapshot can take seconds, and other tasks may need this thread.
                         let step = spawn_blocking(move || {
-                            self.step(Event::Inputs(&mut inputs));
+                            let alarm = self.driver.alarm.clone();
+                            alarm.watch(|| self.step(Event::Inputs(&mut inputs)));
                             (self, inputs)
                         });
                         (self, inputs) = step.await.map_err(|error| error.to_string())?;
@@ -450,7 +457,10 @@ impl RunningMember {
             }
             DiskEvent::Space(space) => self.node.quota.disk = space,
             DiskEvent::Failed(why) => {
-                error!(target: DISK, node = name, why, "the disk has failed");
+                // A broken invariant ends the disk task too, but is no fault of the disk.
+                if self.driver.alarm.broken().is_none() {
+                    error!(target: DISK, node = name, why, "the disk has failed");
+                }
                 self.node.handle_storage_error(&why);
             }
         }

@@ -17,6 +17,7 @@ use crate::core::gossip::folder::{
     DiskCommand, DiskEvent, LogWrite, Persister, ReplicaMetadata, SavedSnapshot,
 };
 use crate::core::storage::{SharedDisk, Storage, StorageOptions};
+use crate::core::types::invariant::Alarm;
 use crate::network::node::async_storage::{AsyncStorage, run_blocking};
 use crate::network::node::health::DiskTimer;
 use crate::network::node::options::NodeOptions;
@@ -38,11 +39,13 @@ impl ReplicaDisk {
         timer: DiskTimer,
         persister: Persister,
         options: &NodeOptions,
+        alarm: &Alarm,
     ) -> Self {
         let (command_sender, command_receiver) = mpsc::unbounded_channel();
         let (event_sender, event_receiver) = mpsc::unbounded_channel();
         let worker = DiskWorker {
-            storage: AsyncStorage::new(storage, options.observer().cloned()),
+            storage: AsyncStorage::new(storage, options.observer().cloned(), alarm.clone()),
+            alarm: alarm.clone(),
             timer,
             options: options.storage,
             metadata: persister.metadata_on_disk().clone(),
@@ -85,6 +88,7 @@ type SnapshotJob = JoinHandle<Result<SavedSnapshot, String>>;
 /// Background task that writes the CRDT replicas to their disk.
 struct DiskWorker<D> {
     storage: AsyncStorage<D>,
+    alarm: Alarm,
     timer: DiskTimer,
     options: StorageOptions,
     /// Metadata of the CRDT replicas, as last saved to disk.
@@ -200,7 +204,7 @@ impl<D: SharedDisk + Send + 'static> DiskWorker<D> {
         let storage_unless_lost_in_panic = self.storage.into_inner();
         if let Some(storage) = storage_unless_lost_in_panic {
             let mark = move || self.metadata.mark_failed(storage.into_disk(), self.options);
-            _ = run_blocking(mark).await;
+            _ = run_blocking(self.alarm, mark).await;
         }
 
         _ = self.events.send(Err(reason));

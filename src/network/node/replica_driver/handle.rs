@@ -21,6 +21,7 @@ use crate::core::types::clock::{Clock, UnixMillis};
 use crate::core::types::entry::Ttl;
 use crate::core::types::error::{Cause, Error, Outcome, Result};
 use crate::core::types::hlc::ClockRejection;
+use crate::core::types::invariant::Alarm;
 use crate::core::types::limits::CRDT_CLOCK_BOUND_MS_DEFAULT;
 use crate::core::types::value::Encoded;
 use crate::network::node::driver_inbox::StatusAsker;
@@ -47,6 +48,7 @@ pub struct CrdtHandle {
     pub(super) format_phase: watch::Receiver<FormatPhase>,
     pub(super) health: watch::Receiver<Health>,
     pub(super) members: watch::Receiver<ClusterMembers>,
+    pub(in crate::network::node) alarm: Alarm,
 }
 
 /// Request to the background task that runs the CRDT replicas.
@@ -159,7 +161,7 @@ impl CrdtHandle {
         match timeout(time_left(deadline), self.requests.send(request)).await {
             Ok(Ok(())) => {}
             Ok(Err(_queue_closed)) => {
-                return Err(not_executed(stopped_error(&self.published.borrow())));
+                return Err(not_executed(stopped_error(&self.published.borrow(), &self.alarm)));
             }
             Err(_timed_out) => {
                 let error = Error::timeout("the node is busy: its queue for writes is full");
@@ -181,7 +183,9 @@ impl CrdtHandle {
             Ok(Err(Refusal::Replica(rejection))) => {
                 Err(not_executed(self.explain(kind, rejection)))
             }
-            Err(_task_stopped) => Err(maybe_executed(stopped_error(&self.published.borrow()))),
+            Err(_task_stopped) => {
+                Err(maybe_executed(stopped_error(&self.published.borrow(), &self.alarm)))
+            }
         }
     }
 
@@ -317,7 +321,7 @@ impl CrdtHandle {
         // was aborted before it could, we can still tell, because its request queue is closed.
         let has_task_stopped = latest_copies.stop_reason.is_some() || self.requests.is_closed();
         if has_task_stopped {
-            return Err(stopped_error(&latest_copies));
+            return Err(stopped_error(&latest_copies, &self.alarm));
         }
 
         let replica = latest_copies
@@ -433,7 +437,10 @@ impl std::fmt::Debug for CrdtHandle {
 }
 
 /// Returns the error for a call after the node has stopped.
-fn stopped_error(published: &PublishedReplicas) -> Error {
+fn stopped_error(published: &PublishedReplicas, alarm: &Alarm) -> Error {
+    if let Some(broken) = alarm.broken() {
+        return broken.to_error();
+    }
     let why = published.stop_reason.as_deref().unwrap_or("it was closed");
     Error::unavailable(format!("the node has stopped: {why}"))
 }

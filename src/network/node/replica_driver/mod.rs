@@ -73,6 +73,7 @@ use crate::core::raft::sole_member::Service;
 use crate::core::raft::{ClusterId, FIRST_INDEX, Identity};
 use crate::core::storage::{Disk, SharedDisk, Storage, StorageOptions};
 use crate::core::types::error::{Error, Result};
+use crate::core::types::invariant::Alarm;
 use crate::network::protocol::CrdtStatus;
 
 // The epoch of a member list is the index of its Raft log entry.
@@ -110,6 +111,7 @@ pub(super) struct Context {
     pub gossip: watch::Sender<Option<GossipView>>,
     /// Channel for reporting a fatal failure to the Raft driver.
     pub driver: mpsc::WeakSender<driver_inbox::Input>,
+    pub alarm: Alarm,
 }
 
 impl Context {
@@ -135,6 +137,7 @@ pub(super) fn channels(
     format_phase: watch::Receiver<FormatPhase>,
     health: watch::Receiver<Health>,
     members: watch::Receiver<ClusterMembers>,
+    alarm: &Alarm,
 ) -> (CrdtHandle, TaskChannels) {
     let (request_sender, request_receiver) = mpsc::channel(limit!(CRDT_INBOX_MAX));
     let (status, status_queue) = status_channel();
@@ -154,6 +157,7 @@ pub(super) fn channels(
         format_phase,
         health,
         members,
+        alarm: alarm.clone(),
     };
     let task_channels = TaskChannels {
         requests: request_receiver,
@@ -186,6 +190,7 @@ pub(super) async fn open_disk<D: SharedDisk + Send + 'static>(
     monitor: &mut HealthMonitor,
     options: &NodeOptions,
     identity: &Identity,
+    alarm: &Alarm,
 ) -> Result<ReplicaDisk> {
     let timer = monitor.watch_disk(&disk, DiskContent::Replicas);
 
@@ -209,7 +214,7 @@ pub(super) async fn open_disk<D: SharedDisk + Send + 'static>(
         options: options.crdt,
         snapshot_bytes_min: options.crdt_snapshot_bytes_min,
     };
-    Ok(ReplicaDisk::spawn(storage, timer, Persister::new(contents, settings), options))
+    Ok(ReplicaDisk::spawn(storage, timer, Persister::new(contents, settings), options, alarm))
 }
 
 /// Opens the directory of a member's replicas, and reads their saved state.

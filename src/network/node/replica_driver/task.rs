@@ -308,6 +308,10 @@ impl ReplicaDriver {
     ///
     /// Returns an error message if the write has failed.
     fn handle_disk_event(&mut self, event: Result<DiskEvent, String>) -> Result<(), String> {
+        // A broken invariant ends the disk task too, but is no fault of the disk.
+        if let Some(broken) = self.context.alarm.broken() {
+            return Err(broken.to_string());
+        }
         let event = event.inspect_err(|reason| self.logger.log_disk_failure(reason))?;
         let now = self.now();
         let disk = self.disk.as_mut().expect("only a node with a disk has disk events");

@@ -222,7 +222,14 @@ impl SupervisedNode {
         if !is_unanswered || self.options().raft.role == RaftRole::Client {
             return error;
         }
-        let cause = match route.and_then(OpenNode::node) {
+        let own_node = route.and_then(OpenNode::node);
+        if let Some(broken) = own_node.and_then(|node| node.handle().alarm.broken()) {
+            // The error keeps its outcome, and the id with which another process can resolve the write.
+            return error
+                .with_message(broken.to_error().message())
+                .with_cause(Cause::BrokenInvariant);
+        }
+        let cause = match own_node {
             Some(node) => node.handle().published().borrow().stopped.clone(),
             // The error already says what is wrong.
             None if error.needs_action() => None,

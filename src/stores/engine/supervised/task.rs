@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::SupervisedNode;
 use crate::adapters::storage_fs::UNKNOWN_HOLDER;
 use crate::core::supervisor::{Action, Holder, Phase, Report, Role, Sight};
-use crate::core::types::error::{Error, ErrorKind};
+use crate::core::types::error::{Cause, Error, ErrorKind};
 use crate::stores::engine::node::OpenNode;
 use crate::stores::engine::node_folders::{KnownFolders, ServerClaim};
 use crate::stores::engine::running_node::{RunningNode, Sharing};
@@ -180,7 +180,8 @@ impl Task {
             self.server = Some((name, Arc::new(client?.in_session(&session))));
             return Ok(Report::Left);
         }
-        if needs_known_folder {
+        // The node has logged its broken invariant, and every later start is refused.
+        if needs_known_folder && error.cause() != Some(Cause::BrokenInvariant) {
             tracing::warn!(target: "plimsoll::node", node = options.name, %error, "cannot take over");
         }
         Err(error)
@@ -197,6 +198,9 @@ impl Task {
                 running.linger().await;
             }
         }));
+        if let Some(broken) = own.node().and_then(|node| node.handle().alarm.broken()) {
+            return Err(broken.to_error());
+        }
         match own.node().filter(|_| has_failed) {
             Some(node) => Err(Error::unavailable(format!(
                 "the node has stopped: {}",
