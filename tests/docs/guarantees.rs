@@ -1,6 +1,7 @@
 //! Checks that every claim in `docs/guarantees.md` names at least one test, and that all named
-//! tests exist.
+//! tests exist. Also checks the list of the invariants that a node asserts.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
@@ -63,4 +64,32 @@ fn every_check_exists() {
         }
     }
     assert!(missing.is_empty(), "{missing:#?}");
+}
+
+/// An error names a broken invariant, so its reader must find that name in the manual.
+#[test]
+fn manual_lists_exactly_the_invariants_that_a_node_asserts() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut asserted = BTreeSet::new();
+    let mut paths = vec![root.join("src")];
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+        } else if !path.ends_with("invariant.rs") {
+            let source = fs::read_to_string(path).unwrap_or_default();
+            for definition in source.split(": Invariant = Invariant {").skip(1) {
+                asserted.insert(definition.split('"').nth(1).unwrap().to_owned());
+            }
+        }
+    }
+
+    let page = fs::read_to_string(root.join("docs/design/invariants.md")).unwrap();
+    let mut listed = BTreeSet::new();
+    for table in page.split("| invariant | without it |").skip(1) {
+        // The rest of the heading's line and the rule below it come first.
+        let rows = table.lines().skip(2).map_while(|line| line.split('|').nth(1));
+        listed.extend(rows.map(|name| name.trim().to_owned()));
+    }
+    assert!(asserted.len() >= 20, "the invariants were found: {asserted:?}");
+    assert_eq!(listed, asserted);
 }
