@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use crate::support::ports::free_port;
+
 /// Includes the examples as modules. The tests do not call their `main` functions.
 macro_rules! examples {
     ($($name:ident = $path:literal),* $(,)?) => {
@@ -20,11 +22,13 @@ macro_rules! examples {
 
 examples! {
     blocking = "../../examples/blocking.rs",
+    cluster = "../../examples/cluster.rs",
     embed_memory = "../../examples/embed_memory.rs",
     embed_sqlite = "../../examples/embed_sqlite.rs",
     lock_with_fencing_token = "../../examples/lock_with_fencing_token.rs",
     lua_host = "../../examples/lua_host.rs",
     optimistic_update = "../../examples/optimistic_update.rs",
+    raft_loop = "../../examples/raft_loop.rs",
     typed_values = "../../examples/typed_values.rs",
     watch = "../../examples/watch.rs",
 }
@@ -116,6 +120,29 @@ fn blocking_example_prints_the_expected_output() {
 }
 
 #[test]
+fn own_loop_keeps_a_write_after_the_crash_of_its_leader() {
+    let mut out = Vec::new();
+    raft_loop::run(&mut out).unwrap();
+    assert_printed(
+        out,
+        "the write is committed, and the leader crashes\n\
+         the other two elect a new leader, and still have the write\n",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn three_engines_form_a_cluster_and_outlast_one_of_them() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut out = Vec::new();
+    cluster::run(folder.path(), [free_port(), free_port(), free_port()], &mut out).await.unwrap();
+    assert_printed(
+        out,
+        "a claims the job, and b gets AlreadyExists\nc receives the session: Some(\"online\")\n\
+         without a, c still reads the owner: Some(\"a\")\n",
+    );
+}
+
+#[test]
 fn every_example_is_short_and_has_a_test() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
     let mut found = BTreeSet::new();
@@ -123,7 +150,9 @@ fn every_example_is_short_and_has_a_test() {
         if file.extension().is_some_and(|extension| extension == "rs") {
             let name = file.file_stem().unwrap().to_str().unwrap().to_owned();
             let text = fs::read_to_string(&file).unwrap();
-            assert!(text.lines().count() < 60, "{name} has 60 lines or more");
+            // An example has one screen, or two if it sets up a whole cluster.
+            let limit = if ["cluster", "raft_loop"].contains(&name.as_str()) { 130 } else { 60 };
+            assert!(text.lines().count() < limit, "{name} has {limit} lines or more");
             found.insert(name);
         }
     }
