@@ -19,29 +19,59 @@
 //! # }
 //! ```
 //!
-//! | to | use |
-//! |---|---|
-//! | open stores | [`Plimsoll`], [`Config`], [`MemoryOptions`], [`SqlOptions`]; [`blocking`] without async |
-//! | read and write | [`StoreHandle`], [`Value`], [`Entry`], [`ListQuery`], [`Page`] |
-//! | write on a condition | [`PutOptions`], [`Condition`], [`Version`], [`Ttl`], [`Operation`] |
-//! | watch and lock | [`Watch`], [`Change`], [`Lock`] |
-//! | handle failures | [`Error`], [`ErrorKind`], [`Outcome`] |
+//! The crate has two parts. Programs use [the API](#the-api-for-programs), which does its own IO.
+//! [The core](#the-core-for-other-runtimes) is for those who bring their own.
 //!
-//! # The core
+//! # The API for programs
 //!
-//! The core decides everything and does no IO, so another runtime can drive it: the state machine
-//! [`kv`], the log [`storage`], the protocols [`raft`], [`crdt`] and [`gossip`], and the
-//! checkers [`check`].
+//! | to | use | feature |
+//! |---|---|---|
+//! | open stores | [`Plimsoll`], [`Config`], [`MemoryOptions`]; more in [`engine`] and [`config`] | `store` |
+//! | read and write | [`StoreHandle`], [`Value`], [`Entry`], [`ListQuery`], [`Page`]; more in [`store`], [`value`] and [`entry`] | `store` |
+//! | write on a condition | [`PutOptions`], [`Condition`], [`Version`], [`Ttl`], [`Operation`] | `store` |
+//! | watch and lock | [`Watch`], [`Change`], [`Lock`] | `store` |
+//! | handle failures | [`Error`], [`ErrorKind`], [`Outcome`]; more in [`error`] and [`limits`] | |
+//! | restrict callers | [`Actor`], [`policy`] | |
+//! | convert JSON | [`json`] | `store` |
+//! | work without async | [`blocking`] | `blocking` |
+//! | store in a database | [`SqlOptions`], [`sql`] | `sql`, `postgres` |
+//! | store in a cluster | [`config::ClusterOptions`], [`keyspace`] | `store` and `node` |
+//! | run a node or a client without an engine | [`node`], [`client`], [`cluster`] | `node` |
+//! | run scripts | [`lua`] | `lua` or `lua-api` |
+//! | serve gRPC and HTTP | [`server`] | `grpc` |
 //!
-//! The crate contains `docs/embedding.md`, which explains how to embed the engine. The whole manual
-//! starts at `docs/README.md` in the repository.
+//! `examples/cluster.rs` runs three engines as one cluster. The crate also contains
+//! `docs/embedding.md`, which explains how to embed the engine. The whole manual starts at
+//! `docs/README.md` in the repository.
+//!
+//! # The core for other runtimes
+//!
+//! The core decides everything and does no IO. It takes time and messages as arguments, and returns
+//! what to send and store, so any runtime or simulator can drive it. `examples/raft_loop.rs` drives
+//! three Raft nodes with a loop of its own.
+//!
+//! | part | module | feature |
+//! |---|---|---|
+//! | the state machine | [`kv`] | |
+//! | the log and the snapshots, on an abstract disk | [`storage`] | |
+//! | a member of a Raft cluster | [`raft`] | `raft` |
+//! | a CRDT replica | [`crdt`] | `crdt` |
+//! | how replicas reach each other | [`gossip`] | `gossip` |
+//! | time | [`clock`], [`hlc`] | |
+//! | the rules of Lua's `KV` | [`kv_api`] | |
+//! | the specification, and the checkers of histories | [`check`] | |
+//!
+//! Two adapters connect the core to files: [`storage_fs`] is a real disk (feature `fs`), and
+//! [`history`] records and saves histories for the checkers (`raft` or `store`).
 //!
 //! # Features
 //!
-//! Without features, the crate has only the state machines and the shared types. `store` adds stores
-//! in memory, `sql` those on SQLite, and `node` those on Raft and CRDTs. The default features are
-//! `cli`, `serde` and `blocking`, which together include all that programs need.
-//! `docs/embedding.md` has the table of all features.
+//! A row without a feature needs none. The default features are `cli`, `serde` and `blocking`, which
+//! together include all rows. `docs/embedding.md` has the table of all features.
+
+// On docs.rs, each item shows the features that it needs. A stable compiler leaves the labels out.
+#![cfg_attr(docsrs, feature(doc_cfg))]
+#![cfg_attr(docsrs, doc(auto_cfg(hide(simulated, deliberate_bugs, madsim))))]
 
 // The wings, from the bottom. A wing imports only from the wings before it.
 cfg_if::cfg_if! {
