@@ -46,8 +46,9 @@ impl Invariant {
                 first.get_or_init(|| BrokenInvariant { invariant: self, found: found.to_string() });
             }
         });
-        // The payload is text, because hooks and test harnesses print nothing else.
-        panic!("broken invariant \"{}\": {found}; {}", self.name, self.reason);
+        // The payload is text, because hooks and test harnesses print nothing else. The name has no
+        // quotes, because a simulator's report would shorten it like a long value.
+        panic!("broken invariant: {} ({found}); {}", self.name, self.reason);
     }
 }
 
@@ -163,13 +164,13 @@ mod tests {
     #[test]
     fn alarm_keeps_the_first_invariant_that_its_own_work_breaks() {
         let alarm = Alarm::default();
-        catch_unwind(|| alarm.watch(|| panic!("broken invariant \"first\""))).unwrap_err();
+        catch_unwind(|| alarm.watch(|| panic!("broken invariant: first"))).unwrap_err();
         catch_unwind(|| assert_invariant!(SECOND, false, "of another node")).unwrap_err();
         assert!(alarm.broken().is_none());
 
         let panic = catch_unwind(|| alarm.watch(|| assert_invariant!(FIRST, false, "{}", 7)));
         let message = panic.unwrap_err().downcast::<String>().unwrap();
-        assert_eq!(*message, "broken invariant \"first\": 7; why");
+        assert_eq!(*message, "broken invariant: first (7); why");
         catch_unwind(|| alarm.watch(|| assert_invariant!(SECOND, false, "later"))).unwrap_err();
 
         let error = alarm.broken().unwrap().to_error();
