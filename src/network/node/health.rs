@@ -76,7 +76,7 @@ impl Health {
     }
 
     /// Describes what is wrong, if anything.
-    #[cfg(any(feature = "http", feature = "store"))]
+    #[cfg_attr(not(any(feature = "http", feature = "store")), allow(dead_code))]
     pub const fn problem(self) -> Option<&'static str> {
         match self {
             Self { is_removed: true, .. } => Some(REMOVED),
