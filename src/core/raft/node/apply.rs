@@ -166,6 +166,11 @@ impl Node {
     }
 }
 
+/// Returns false for a membership change, and for the empty entry with which a term begins.
+pub(in crate::core::raft) fn has_command(entry: &Entry) -> bool {
+    entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty()
+}
+
 /// Decodes a membership change from a log entry. Returns None if the entry contains none.
 pub(in crate::core::raft) fn decode_change(entry: &Entry) -> Option<ConfChangeV2> {
     // Nodes propose only `ConfChangeV2`, never the older `ConfChange` of raft-rs.

@@ -48,6 +48,7 @@ impl Node {
             reads,
             membership_change_request,
             snapshots,
+            recovered_snapshot: _,
             snapshot_sender,
             snapshot_receiver,
             catch_ups,

@@ -57,10 +57,10 @@ use super::request::{
 use super::state::SnapshotState;
 use super::{ClusterId, Member, Now, RaftId};
 use crate::core::kv::{StateMachine, decode_command, encode_command};
-use crate::core::storage::Recovered;
+use crate::core::storage::{Recovered, SnapshotMeta};
 use crate::core::types::limits::{RAFT_MESSAGE_BYTES_MAX, RAFT_REQUESTS_MAX, limit, reaches};
 
-pub(super) use apply::decode_change;
+pub(super) use apply::{decode_change, has_command};
 use catch_up::CatchUps;
 pub use disk_write::DiskWrite;
 use elections::ElectionState;
@@ -127,6 +127,8 @@ pub struct Node {
     membership_change_request: Option<RequestId>,
 
     snapshots: Snapshots,
+    /// Snapshot from which the node has started, for an observer of its steps.
+    recovered_snapshot: SnapshotMeta,
     snapshot_sender: SnapshotSender,
     snapshot_receiver: SnapshotReceiver,
     catch_ups: CatchUps,
@@ -219,6 +221,7 @@ impl Node {
             return Err(StartError::new("the snapshot is of another cluster"));
         }
 
+        let recovered_snapshot = snapshot.meta();
         let log = Log::recover(&snapshot, recovered.hard_state, recovered.entries);
         let config = raft_config(identity.id, &options, &quota, snapshot.index);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
@@ -251,6 +254,7 @@ impl Node {
             reads: Reads::default(),
             membership_change_request: None,
             snapshots: Snapshots::new(snapshot.index, snapshot_size as u64),
+            recovered_snapshot,
             snapshot_sender: SnapshotSender::default(),
             snapshot_receiver: SnapshotReceiver::default(),
             catch_ups: CatchUps::default(),

@@ -5,9 +5,9 @@
 //! Invariant: a node takes at most one snapshot at a time.
 
 use bytes::Bytes;
-use raft::eraftpb::ConfState;
+use raft::eraftpb::{ConfState, Entry};
 
-use super::Node;
+use super::{Node, has_command};
 use crate::core::raft::Now;
 use crate::core::raft::quota::Usage;
 use crate::core::raft::state::SnapshotState;
@@ -97,6 +97,11 @@ pub(super) struct Snapshots {
     newest_size: u64,
     /// Size of the entries that have left the memory since the last snapshot began, in bytes.
     trimmed_bytes: usize,
+    /// Entries without a command that have left the memory, and that the newest snapshot lacks.
+    ///
+    /// The node reports only the commands that it applies, and may free an entry at once. So an
+    /// observer of its steps finds the other entries here. There is about one for each term.
+    trimmed_entries: Vec<Entry>,
     /// Number of changes of keys since then. A command without any counts as one.
     pub unsaved_events: usize,
     /// Job to encode and save a snapshot, until the caller fetches it with [`Node::poll_snapshot`].
@@ -117,6 +122,7 @@ impl Snapshots {
             newest_index,
             newest_size,
             trimmed_bytes: 0,
+            trimmed_entries: Vec::new(),
             unsaved_events: 0,
             job_to_poll: None,
             save_in_progress: None,
@@ -126,6 +132,7 @@ impl Snapshots {
     pub fn set_newest(&mut self, index: u64, size: u64) {
         self.newest_index = index;
         self.newest_size = size;
+        self.trimmed_entries.retain(|entry| entry.index > index);
     }
 }
 
@@ -193,9 +200,21 @@ impl Node {
         let log = self.raw_node.mut_store();
         let bytes_before = log.unreleased_bytes();
         while exceeds!(log.bytes(), LOG_TAIL_BYTES) && log.first_index() <= last_unneeded {
+            let entry = log.entry(log.first_index()).filter(|entry| !has_command(entry));
+            self.snapshots.trimmed_entries.extend(entry.cloned());
             log.compact_up_to(log.first_index());
         }
         self.snapshots.trimmed_bytes += bytes_before - log.unreleased_bytes();
+    }
+
+    /// Returns the entries without a command that [`Self::trim_log`] has freed, oldest first.
+    pub(in crate::core::raft) fn trimmed_entries(&self) -> &[Entry] {
+        &self.snapshots.trimmed_entries
+    }
+
+    /// Returns the snapshot from which the node has started. Its index is 0 if there was none.
+    pub(in crate::core::raft) const fn recovered_snapshot(&self) -> SnapshotMeta {
+        self.recovered_snapshot
     }
 
     /// Starts a snapshot if enough entries were applied since the last one, or if a follower needs

@@ -5,14 +5,14 @@
 
 use std::mem::take;
 
-use raft::eraftpb::{ConfChangeType, ConfState, Entry, EntryType, Message, MessageType};
+use raft::eraftpb::{ConfChangeType, ConfState, Entry, Message, MessageType};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::configuration::{Change, Configuration};
 use super::event::{self, Content, Event};
 use super::log::EntryId;
 use super::step::{Action, Saved, Step};
-use crate::core::raft::node::decode_change;
+use crate::core::raft::node::{decode_change, has_command};
 use crate::core::raft::{
     Body, DiskWrite, Envelope, Node, RaftId, Request, RequestId, Response, Role, StateChange,
     Success,
@@ -85,7 +85,8 @@ impl Observer {
     #[must_use]
     pub fn after_start(node: &Node) -> Self {
         let view = View::of(node);
-        let snapshot = entry_at(node, node.log().first_index() - 1);
+        let meta = node.recovered_snapshot();
+        let snapshot = EntryId { index: meta.index, term: meta.term };
         let entries = (snapshot.index + 1..=view.last.index).map(|index| entry_at(node, index));
         let recovered = Saved {
             term: view.term,
@@ -324,7 +325,10 @@ impl Observer {
     /// Returns the recorded state changes, and between them the entries that a node applies without
     /// reporting them: membership changes and empty entries.
     fn applies(&mut self, node: &Node) -> Vec<Action> {
-        let unreported = |index| node.log().entry(index).and_then(apply_unless_command);
+        let unreported = |index| {
+            let trimmed = || node.trimmed_entries().iter().find(|entry| entry.index == index);
+            node.log().entry(index).or_else(trimmed).and_then(apply_unless_command)
+        };
         let mut applies = Vec::new();
         let mut applied = self.before.applied;
         for action in take(&mut self.state_changes) {
@@ -353,9 +357,15 @@ fn is_same(left: &ConfState, right: &ConfState) -> bool {
         && left.auto_leave == right.auto_leave
 }
 
-/// Returns the entry of a node at an index. Its term is 0 if the log lacks the entry.
+/// Returns the entry of a node at an index. Its term is 0 if the node has never had the entry.
 fn entry_at(node: &Node, index: u64) -> EntryId {
-    EntryId { index, term: node.term_at(index).unwrap_or(0) }
+    let term_if_trimmed = || {
+        // Each term begins with an entry without a command.
+        let earlier = node.trimmed_entries().iter().rfind(|entry| entry.index <= index);
+        let term = earlier.map_or(node.recovered_snapshot().term, |entry| entry.term);
+        (index < node.log().first_index()).then_some(term)
+    };
+    EntryId { index, term: node.term_at(index).or_else(term_if_trimmed).unwrap_or(0) }
 }
 
 /// Returns what a message says about commits or reads, or None if it says nothing about them.
@@ -394,7 +404,7 @@ fn entries_of(message: &Message) -> Vec<EntryId> {
 
 /// Returns the action that applies a membership change or an empty entry, or None for a command.
 fn apply_unless_command(entry: &Entry) -> Option<Action> {
-    if entry.entry_type == EntryType::EntryNormal && !entry.data.is_empty() {
+    if has_command(entry) {
         return None;
     }
     let changes = decode_change(entry).map(|decoded| {
