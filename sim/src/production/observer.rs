@@ -9,7 +9,8 @@ use plimsoll::crdt::{MemberId, MemberList, Replica, WriteResult};
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::QualifiedKey;
 use plimsoll::node::NodeObserver;
-use plimsoll::raft::{AppliedCommand, Envelope, StateChange};
+use plimsoll::raft::steps::Event;
+use plimsoll::raft::{AppliedCommand, ClusterId, Envelope, StateChange};
 use plimsoll::value::Encoded;
 
 use super::confirmations::Life;
@@ -94,6 +95,11 @@ impl NodeObserver for HostObserver {
 
     fn received(&self, envelope: &Envelope) {
         self.shared.lock().event_log.observe_message(self.host_index, envelope);
+    }
+
+    fn raft_events(&self, cluster: ClusterId, events: &[Event]) {
+        let state = &mut *self.shared.lock();
+        state.steps.check_events(cluster, events, state.event_log.last_time(), |id| id.to_string());
     }
 
     fn goodbye_after(&self) -> Option<Duration> {

@@ -38,7 +38,7 @@ use super::schedule::Fault;
 use crate::choices::Choices;
 use crate::clients::Clients;
 use crate::coverage::Coverage;
-use crate::promises::{AppliedCommands, Violation};
+use crate::promises::{AppliedCommands, StepChecker, Violation};
 use crate::replica_workload::ReplicaWorkload;
 use crate::scenario::Plan;
 use crate::world::{ClientAction, Context, Nodes, Workload};
@@ -80,6 +80,7 @@ pub(super) struct RunState {
     /// True once all faults are repaired, at the end of the run.
     pub are_faults_repaired: bool,
     pub applied_commands: AppliedCommands,
+    pub steps: StepChecker,
     /// First invariant violation found. It ends the simulation after the current 100 ms step.
     pub violation: Option<Violation>,
     /// Id of the simulated process that runs the clients' timers.
@@ -131,6 +132,7 @@ impl SharedState {
             // The checks.
             replica_checker,
             applied_commands: AppliedCommands::default(),
+            steps: StepChecker::default(),
             deadlines: Deadlines::default(),
             is_checking_history: false,
             violation: None,
@@ -330,6 +332,7 @@ impl RunState {
         self.clients = Clients::new(&self.plan);
         self.replica_workload = ReplicaWorkload::new(&self.plan);
         self.applied_commands = AppliedCommands::default();
+        self.steps = StepChecker::default();
         self.remote_sessions.clear();
     }
 

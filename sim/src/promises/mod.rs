@@ -74,6 +74,8 @@ pub(crate) use node::{
 #[cfg(madsim)]
 pub(crate) use production::*;
 pub(crate) use raft::LastCheck;
+#[cfg(madsim)]
+pub(crate) use raft::allowed_steps::StepChecker;
 pub(crate) use raft::elections_have_a_cause::{CampaignMonitor, ELECTIONS_HAVE_A_CAUSE};
 pub(crate) use raft::known_format::{check_readable_by_older_node, check_switched};
 pub(crate) use raft::log_matching::EntryFingerprint;

@@ -123,6 +123,11 @@ pub trait NodeObserver: Send + Sync {
     #[doc(hidden)]
     fn received(&self, _envelope: &raft::Envelope) {}
 
+    /// Reports what the Raft node has done for one input.
+    #[cfg(madsim)]
+    #[doc(hidden)]
+    fn raft_events(&self, _cluster: raft::ClusterId, _events: &[raft::steps::Event]) {}
+
     /// Returns true if the simulated network carries messages to an address, false to drop them.
     fn carries(&self, _address: &str) -> bool {
         true

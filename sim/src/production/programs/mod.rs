@@ -85,6 +85,7 @@ pub(super) fn run(schedule: &Schedule, event_log: EventLog) -> Report {
     let result = result.unwrap_or_else(|panic| Err(panics::violation(&*panic, computer)));
 
     let state = &mut *shared.lock();
+    let result = result.and_then(|summary| state.steps.finish().map(|()| summary));
     let (end, violation) = (state.event_log.last_time(), result.as_ref().err());
     let is_of_history = violation.is_some_and(|it| it.name == LINEARIZABLE.name);
     let page = state.event_log.recording.take().map(|recording| {

@@ -7,7 +7,8 @@ use std::time::Duration;
 use madsim::task::NodeId as ProcessId;
 use plimsoll::kv::Write;
 use plimsoll::node::NodeObserver;
-use plimsoll::raft::{Body, Envelope, RaftId, StateChange};
+use plimsoll::raft::steps::Event;
+use plimsoll::raft::{Body, ClusterId, Envelope, RaftId, StateChange};
 use plimsoll::value::Shape;
 use plimsoll::{Lock, Value};
 use tokio::sync::oneshot;
@@ -21,7 +22,7 @@ use crate::production::faults::FaultKind;
 use crate::production::meetings::{Meetings, StoreKind};
 use crate::production::runtime::now;
 use crate::production::schedule::Fault;
-use crate::promises::{AppliedCommands, HolderId, LockChecker, Violation};
+use crate::promises::{AppliedCommands, HolderId, LockChecker, StepChecker, Violation};
 use crate::rng::Rng;
 use crate::scenario::Plan;
 
@@ -85,6 +86,7 @@ pub(super) struct State {
     pub clients: Clients,
     pub ledger: Ledger,
     applied: AppliedCommands,
+    pub steps: StepChecker,
     /// The members that have answered the leader of each term.
     followers: BTreeMap<u64, BTreeSet<RaftId>>,
     /// True time at which all members had answered, by term.
@@ -121,6 +123,7 @@ impl Shared {
         let state = Mutex::new(State {
             seats,
             event_log,
+            steps: StepChecker::default(),
             violation: None,
             faults: Vec::new(),
             rng,
@@ -202,6 +205,7 @@ impl State {
     pub fn free_large_buffers(&mut self, plan: &Plan) {
         (self.ledger, self.applied, self.own_writes) = Default::default();
         self.clients = Clients::new(plan);
+        self.steps = StepChecker::default();
     }
 
     /// Keeps the first violation, which ends the run.
@@ -246,6 +250,11 @@ struct Observer {
 }
 
 impl NodeObserver for Observer {
+    fn raft_events(&self, cluster: ClusterId, events: &[Event]) {
+        let state = &mut *self.shared.lock();
+        state.steps.check_events(cluster, events, state.event_log.last_time(), |id| id.to_string());
+    }
+
     fn progress(&self, change: &StateChange) {
         let StateChange::Applied(applied) = change else { return };
         let (state, index) = (&mut *self.shared.lock(), applied.index);

@@ -78,6 +78,7 @@ impl Run {
         let result = self.simulate().await;
 
         let mut state = self.shared.lock();
+        let result = result.and_then(|summary| state.steps.finish().map(|()| summary));
         let report = state.report(result, now());
         state.free_large_buffers();
         report

@@ -15,6 +15,7 @@ use plimsoll::node::{
     ClusterNode, Disks, NetworkOptions, NodeObserver, NodeOptions, RandomNumbers, Readiness,
 };
 use plimsoll::protocol::{MemberStatus, Phase};
+use plimsoll::raft::steps::Event;
 use plimsoll::raft::{ClusterId, RaftId, Role, StateChange};
 use plimsoll::store::{CrdtStore, RaftStore, StoreHandle};
 use plimsoll::value::Value;
@@ -59,14 +60,23 @@ pub struct Machine {
     node: Option<(Arc<ClusterNode>, Readiness)>,
 }
 
-/// Time that each operation on the disks of a machine takes, in microseconds.
-struct DiskDelay(Arc<AtomicU64>);
+/// Checks the steps of a node, and slows down its disks.
+struct Observer {
+    journal: Journal,
+    /// Time that each operation on the disks of the machine takes, in microseconds.
+    disk_delay_us: Arc<AtomicU64>,
+}
 
-impl NodeObserver for DiskDelay {
+impl NodeObserver for Observer {
+    fn raft_events(&self, cluster: ClusterId, events: &[Event]) {
+        let state = &mut *self.journal.lock();
+        state.steps.check_events(cluster, events, state.event_log.last_time(), |id| id.to_string());
+    }
+
     fn progress(&self, _change: &StateChange) {}
 
     fn disk_wait(&self) -> Duration {
-        Duration::from_micros(self.0.load(Ordering::Relaxed))
+        Duration::from_micros(self.disk_delay_us.load(Ordering::Relaxed))
     }
 }
 
@@ -127,7 +137,10 @@ impl Cluster {
             advertise: host.address(),
             join: self.machines.iter().map(|it| it.host.address()).collect(),
         });
-        options.probe = Some(Arc::new(DiskDelay(host.disk_delay_us.clone())));
+        options.probe = Some(Arc::new(Observer {
+            journal: self.journal.clone(),
+            disk_delay_us: host.disk_delay_us.clone(),
+        }));
         (self.configure)(&mut options);
         self.election_timeout = Duration::from_millis(options.raft.election_ms());
         let [id, cluster, seed] = [(); 3].map(|()| self.rng.next().max(1));

@@ -16,7 +16,7 @@ use plimsoll::raft::{RaftId, Role};
 use crate::names::{MemberName, NodeName};
 use crate::production::event_log::{EventKind, EventLog};
 use crate::production::runtime::now;
-use crate::promises::Violation;
+use crate::promises::{StepChecker, Violation};
 use crate::report::recording::{Recording, raft_state};
 use crate::report::text::{Replacements, counted};
 use crate::trace::SimTime;
@@ -33,6 +33,7 @@ pub struct Records {
     pub event_log: EventLog,
     pub history: History,
     pub calls: u64,
+    pub steps: StepChecker,
     /// First violation that a task in the background has found.
     pub violation: Option<Violation>,
 }

@@ -23,6 +23,7 @@ use super::report::{Report, simulate};
 use super::schedule::Schedule;
 use crate::faults::Rates;
 use crate::panics;
+use crate::promises::StepChecker;
 use crate::world::Summary;
 use cluster::Cluster;
 use history::{History, Journal, Records};
@@ -32,7 +33,13 @@ pub(super) fn run(schedule: &Schedule, event_log: EventLog) -> Report {
     let mut plan = crate::scenario::Scenario::custom("service", "", Rates::none()).plan(seed, None);
     (plan.link_us_min, plan.link_us_max) = (20, 200);
 
-    let records = Records { event_log, history: History::default(), calls: 0, violation: None };
+    let records = Records {
+        event_log,
+        history: History::default(),
+        calls: 0,
+        steps: StepChecker::default(),
+        violation: None,
+    };
     let journal = Journal(Arc::new(Mutex::new(records)));
     let (result, finish) = simulate(seed, &plan, &[], async {
         let mut cluster = Cluster::new(seed, journal.clone());
@@ -48,8 +55,10 @@ pub(super) fn run(schedule: &Schedule, event_log: EventLog) -> Report {
     });
     let result = result.unwrap_or_else(|panic| Err(panics::violation(&*panic, None)));
 
-    let Records { event_log, history, calls, violation } = &mut *journal.lock();
+    let Records { event_log, history, calls, steps, violation } = &mut *journal.lock();
     let result = violation.take().map_or(result, Err);
+    // The runtime may leak tasks that refer to the journal, and the checker is large.
+    let result = result.and(std::mem::take(steps).finish());
     let end = event_log.last_time();
     let recording = event_log.recording.take();
     let page = recording.map(|recording| history.page(recording, result.as_ref().err(), end));

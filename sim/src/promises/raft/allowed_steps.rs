@@ -1,13 +1,13 @@
 //! Each step of a Raft node is one that the rules in `plimsoll::raft::steps` allow.
 //!
 //! A forbidden step does harm only under further faults, which few runs have. This check needs no
-//! harm. Checked after every input of a node. The run continues after a forbidden step, and reports
+//! harm. Both simulators check every input of a node. The run continues after a forbidden step, and reports
 //! the step at its end: if the step does harm, another invariant shows that harm first.
 
 use std::collections::BTreeMap;
 
 use plimsoll::raft::steps::{Event, Observer, RaftSpec};
-use plimsoll::raft::{ClusterId, Node};
+use plimsoll::raft::{ClusterId, Node, RaftId};
 
 use super::{Promise, Violation};
 use crate::names::MemberName;
@@ -35,13 +35,27 @@ impl StepChecker {
         if let Some(recorded) = &mut self.recorded {
             recorded.extend_from_slice(&events);
         }
+        self.check_events(node.cluster(), &events, time, |id| MemberName(id.0).to_string());
+    }
+
+    /// Checks the events of one input of a node. A violation calls each node by its `name`.
+    pub fn check_events(
+        &mut self,
+        cluster: ClusterId,
+        events: &[Event],
+        time: SimTime,
+        name: fn(RaftId) -> String,
+    ) {
         if self.violation.is_some() {
             return;
         }
-        let spec = self.clusters.entry(node.cluster()).or_default();
+        // The past of a run grows with each read, and is no leak of a node.
+        #[cfg(madsim)]
+        let _no_leak = crate::heap::for_recording();
+        let spec = self.clusters.entry(cluster).or_default();
         self.violation = events.iter().find_map(|event| {
             let rule = spec.take_event(event).err()?;
-            let action = event.describe(|id| MemberName(id.0).to_string());
+            let action = event.describe(name);
             let (at, number) = (Seconds(time.at_us), time.step);
             Some(ALLOWED_STEPS.broken(format!("at {at} (step {number}), {action}\nrule: {rule}")))
         });

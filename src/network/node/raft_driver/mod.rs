@@ -19,6 +19,8 @@ mod commit_notices;
 mod disk;
 mod handover;
 mod membership;
+#[cfg(madsim)]
+mod observed_node;
 mod other_clusters;
 mod output;
 mod status;
@@ -104,7 +106,10 @@ pub(super) struct Driver {
 /// A node that belongs to a cluster, with its Raft node and the task that writes to its disk.
 struct RunningMember {
     driver: Driver,
+    #[cfg(not(madsim))]
     node: raft::Node,
+    #[cfg(madsim)]
+    node: observed_node::ObservedNode,
     disk: DiskTask,
     membership: MembershipController,
     first_vote: FirstVote,
@@ -254,6 +259,9 @@ impl RunningMember {
         for (id, format) in &driver.known_formats {
             node.handle_known_format(*id, *format);
         }
+
+        #[cfg(madsim)]
+        let node = observed_node::ObservedNode::new(node, options.observer().cloned());
 
         // Disk writes are slow, so a separate task takes over the storage.
         let disk = DiskTask::spawn(storage, &driver);
