@@ -99,6 +99,7 @@ RUN = {
     "sim": in_run("sim", ("simulator",), "sim/corpus"),
     "madsim": in_run("madsim", ("simulator",)),
     "shrinking": in_run("shrinking", ("simulator",), "sim/tests/shrunk_bugs.py"),
+    "proof": in_run("proof", ("simulator",), "models/proof", "!models/proof/README.md", ".ci/install"),
     "web": in_run("web", ("program", "simulator", "modules"), *SCRIPTS_OF_TESTS, "docs/web.md", needs_programs=True),
     "models": in_run("models", ("simulator", "checker")),
 }
@@ -132,13 +133,15 @@ DEEP = {
         # The features that the models select contain nothing of these four wings, and no gossip.
         never_runs=("src/network", "src/stores", "src/api", "src/tools", "src/core/gossip", "bugs/gossip"),
     ),
+    "guards": in_deep("guards", "install_programs", "models/proof", "!models/proof/README.md"),
+    "replays": in_simulator("replays", "models/proof", "!models/proof/README.md"),
     "searches": in_deep("searches", "build_tests", *TESTS),
     "bugs": in_deep("bugs", "build_bugs", *TESTS),
     "upgrade": in_deep("upgrade", "build_tests", *TESTS, ".ci/old-release"),
     "power": in_deep("power", "build_tests", *ENGINE, *INSTALL, ".ci/power", "tests/node/power", "tests/surfaces/cli_fuzz"),
     "outages": in_deep("outages", "build_release", *ENGINE, "examples/stores", "!examples/stores/*.md"),
     "move": in_deep("move", "build_release", *ENGINE, ".ci/move"),
-    "api": in_deep("api", "true", *ENGINE, "bugs", "sim", "models", ".ci/public-api", "!*.md"),
+    "api": in_deep("api", "true", *ENGINE, "bugs", "sim", "models", "!models/proof", ".ci/public-api", "!*.md"),
     "package": in_deep(
         "package",
         "true",

@@ -34,7 +34,7 @@ BUGS = {
         "partitions",
         "a heartbeat commits only entries that its receiver has acknowledged",
     ),
-    "restart-skips-committed-entries": ("crash-recovery", "a node applies entries in order"),
+    "restart-skips-committed-entries": ("power-failures", "a node applies entries in order"),
     "leader-trusts-its-lease": ("partitions", rules.MAJORITY_CONFIRMS),
     "read-at-an-old-commit-index": ("partitions", rules.MAJORITY_CONFIRMS),
     "read-without-ReadIndex": ("partitions", rules.MAJORITY_CONFIRMS),

@@ -12,7 +12,16 @@ import rules
 from logic import is_false
 from prove import EFFORT, Step, check_step, has_example, unfold
 
-NOT_NEEDED: dict[tuple[str, str], str] = {}
+NOT_NEEDED = {
+    ("restart", "a restart keeps the durable term, vote and commit index"): (
+        "The term and the vote follow from the guard that they were written. Only membership changes need the commit index."
+    ),
+    ("accept_known", rules.FOLLOWS_OWN_TERM): "A candidate or a leader could acknowledge entries that it has.",
+    ("accept_committed", rules.FOLLOWS_OWN_TERM): "A candidate or a leader could acknowledge entries that it has committed.",
+    ("apply", "a node applies entries in order"): "The rules have no state machine. The replay shows that it misses no entry.",
+    ("send_probe", rules.ONLY_LEADER_SENDS): "Anybody could ask, because only the leader counts the confirmations.",
+    ("give_read_index", rules.ONLY_LEADER_SENDS): "The other guards read the leader's records, which no other node has.",
+}
 """Why a rule has a guard that the proof does not need, by rule and guard."""
 
 

@@ -361,6 +361,7 @@ def _reads(s: State, h: History) -> Claims:
         "a noted commit covers what is due from its term": for_all(
             lambda t, r, k: given(s.noted_commits.has(t, r, k), all_of(has_begun(r), given(due[r].term == t, due[r].at <= k)))
         ),
+        "an answer is committed": for_all(lambda r, k: given(h.answers.has(r, k), k <= h.top[h.newest])),
         "a read index and an answer cover what is due": for_all(
             lambda r, k: given(any_of(s.read_indexes.has(r, k), h.answers.has(r, k)), all_of(has_begun(r), due[r].at <= k))
         ),

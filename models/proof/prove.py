@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, get_type_hints
 
-import z3  # type: ignore[import-untyped]
+import z3
 
 from history import UPDATES, History
 from invariant import ELECTED, invariant, lemmas

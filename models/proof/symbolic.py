@@ -11,7 +11,7 @@ from dataclasses import fields, replace
 from inspect import signature
 from typing import Annotated, Any, Self, TypeVar, get_args, get_origin, get_type_hints
 
-import z3  # type: ignore[import-untyped]
+import z3
 
 import logic
 from logic import Entry, Index, Node, Read, Term, Truth, Vote, Write, all_of, any_of, is_false
@@ -101,7 +101,7 @@ _depth = 0
 
 def for_all(claim: Callable[..., Truth], kinds: Sequence[Any] = ()) -> Truth:
     """Says that a claim holds for all values of its parameters."""
-    global _depth  # noqa: PLW0603
+    global _depth
     names = list(signature(claim).parameters)
     kinds = kinds or [KIND_BY_LETTER[name[0]] for name in names]
     # The depth keeps the variables of nested quantifiers apart.

@@ -14,7 +14,7 @@
 //! - Runs with more than three elections, leadership transfers, and reports of unreachable peers.
 //! - Clients use no sessions, so a forwarded put can be applied twice. The model
 //!   `conditional_write` checks the sessions.
-//! - Liveness: the model shows that a leader can be elected, not that it must be.
+//! - Liveness: the model shows that a leader can be elected. `crate::progress` shows that it is.
 //!
 //! # Bounds
 //! The network holds only a few messages at once. One message suffices for a chain of requests and
