@@ -79,6 +79,26 @@ fn leader_needs_the_votes_of_a_majority_of_voters() {
 }
 
 #[test]
+fn candidate_counts_its_own_vote_only_once_it_is_durable() {
+    let mut cluster = Cluster::started();
+    cluster.take(1, [Action::Campaign { term: 2 }]);
+    cluster.take(2, [Action::EnterTerm { term: 2 }, vote(1, FIRST)]);
+    cluster.save(2, &[]);
+    cluster.take(2, [Action::GrantVote { to: RaftId(1), term: 2 }]);
+    cluster.take(1, [Action::ReceiveVote { from: RaftId(2) }]);
+    cluster.forbids(1, Action::Lead, "votes of a majority");
+    cluster.save(1, &[]);
+    cluster.take(1, [Action::Lead]);
+
+    // The leader need not have an entry of its own before it sends.
+    let entries = Vec::new();
+    cluster.take(
+        1,
+        [Action::SendEntries { to: RaftId(2), term: 2, previous: FIRST, entries, commit: 1 }],
+    );
+}
+
+#[test]
 fn sole_voter_leads_a_term_again_only_if_a_crash_has_undone_it() {
     let first = Saved { term: 1, commit: 1, snapshot: Some(FIRST), ..Saved::default() };
     let start_alone = Action::Start { recovered: first, voters: ids(&[1]) };
@@ -282,6 +302,22 @@ fn snapshot_is_committed_and_durable_before_it_is_installed() {
 }
 
 #[test]
+fn node_never_has_the_entries_of_a_snapshot_that_it_has_accepted() {
+    let mut cluster = Cluster::with_commit();
+    cluster.append(1);
+    cluster.replicate(1, 2);
+    cluster.take(1, [commit(3)]);
+    cluster.enter(3, 2);
+    cluster.deliver(1, 3, Content::Snapshot { last: entry(3, 2) });
+    cluster.take(3, [Action::Restore { snapshot: entry(3, 2) }]);
+    cluster.take(3, [Action::Write(cluster.memory(3)), Action::Sync]);
+    cluster.forbids(3, apply(2), "in order");
+    cluster.forbids(3, Action::Install { index: 2 }, "has accepted");
+    cluster.take(3, [Action::Install { index: 3 }]);
+    cluster.forbids(3, start(Saved { vote: None, ..cluster.memory(1) }), "has written");
+}
+
+#[test]
 fn follower_takes_a_snapshot_only_in_the_term_of_its_sender() {
     let mut cluster = Cluster::with_commit();
     cluster.elect(1, 2, 3);
@@ -365,6 +401,19 @@ fn candidate_lacks_at_most_one_change_of_its_log() {
 }
 
 #[test]
+fn candidate_with_two_unapplied_changes_is_found_when_the_second_is_applied() {
+    let mut cluster = Cluster::with_commit();
+    cluster.change(1, 2, &[Change::Learner(RaftId(4))]);
+    cluster.append(1);
+    cluster.send_log(1, 2);
+    cluster.take(2, [Action::Campaign { term: 3 }]);
+    cluster.replicate(1, 3);
+    cluster.take(1, [commit(3)]);
+    cluster.save(1, &[]);
+    cluster.forbids(1, change(3, &[Change::Voter(RaftId(4))]), "campaigns only after");
+}
+
+#[test]
 fn leader_proposes_a_change_only_after_it_has_applied_the_one_before() {
     let mut cluster = Cluster::with_commit();
     cluster.append(1);
@@ -378,6 +427,9 @@ fn leader_proposes_a_change_only_after_it_has_applied_the_one_before() {
 #[test]
 fn leader_that_has_applied_its_removal_creates_no_entries() {
     let mut cluster = Cluster::with_commit();
+    let remove_all = [1, 2, 3].map(|id| Change::Remove(RaftId(id)));
+    cluster.save(1, &[]);
+    cluster.forbids(1, change(2, &remove_all), "leaves a voter");
     cluster.change(1, 2, &[Change::Remove(RaftId(1))]);
     cluster.forbids(1, Action::Append { previous: entry(2, 2), last: entry(3, 2) }, "only a voter");
 }
@@ -477,6 +529,12 @@ fn restart_loses_only_what_was_not_durable() {
     cluster.forbids(2, start(Saved { term: 1, vote: None, ..durable.clone() }), "durable term");
     cluster.forbids(2, start(Saved { vote: None, ..durable.clone() }), "durable term");
     cluster.forbids(2, start(Saved { entries: vec![], ..durable.clone() }), "durable entries");
+
+    // A write that repeats durable entries does not put them at risk.
+    let mut repeating = cluster.clone();
+    repeating.take(2, [Action::Write(cluster.hard_state(2, &durable.entries))]);
+    repeating.forbids(2, start(Saved { entries: vec![], ..durable.clone() }), "durable entries");
+
     cluster.append(1);
     cluster.forbids(1, start(Saved { commit: 1, ..cluster.memory(1) }), "commit index");
 
@@ -502,7 +560,11 @@ fn restart_finds_only_what_the_node_has_saved() {
 
     // A node may have saved a snapshot of the entries that it has applied.
     cluster.deliver(1, 2, Content::Heartbeat { commit: 2, context: None });
-    cluster.take(2, [commit(2), apply(2)]);
+    cluster.take(2, [commit(2)]);
+    let mut unapplied = cluster.clone();
+    unapplied.save(2, &[]);
+    unapplied.forbids(2, start(with_snapshot.clone()), "commits that the node");
+    cluster.take(2, [apply(2)]);
     cluster.forbids(2, start(cluster.memory(2)), "commits that the node");
     cluster.take(2, [start(with_snapshot)]);
 }

@@ -24,7 +24,7 @@ pub(crate) struct StepChecker {
     /// Abstract state of each cluster. A forced recovery starts a new cluster.
     clusters: BTreeMap<ClusterId, RaftSpec>,
     violation: Option<Violation>,
-    /// All events so far, or None if nobody will export them.
+    /// All events until a second cluster starts, or None if nobody will export them.
     pub recorded: Option<Vec<Event>>,
 }
 
@@ -32,7 +32,9 @@ impl StepChecker {
     /// Checks the steps that a node has taken for its last input.
     pub fn check(&mut self, node: &Node, observer: &mut Observer, time: SimTime) {
         let events = observer.events(node);
-        if let Some(recorded) = &mut self.recorded {
+        if let Some(recorded) = &mut self.recorded
+            && self.clusters.keys().all(|cluster| *cluster == node.cluster())
+        {
             recorded.extend_from_slice(&events);
         }
         self.check_events(node.cluster(), &events, time, |id| MemberName(id.0).to_string());

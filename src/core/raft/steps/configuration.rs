@@ -59,6 +59,9 @@ impl Configuration {
                 Change::Remove(_) => {}
             }
         }
+        if next.voters.is_empty() {
+            return Err("a membership change leaves a voter");
+        }
         Ok(next)
     }
 }

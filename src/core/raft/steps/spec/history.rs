@@ -6,7 +6,6 @@
 //! Each rule here looks at a step that the other rules have already taken.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 use super::node::{AbstractNode, Role, Verdict, require};
 use super::rule;
@@ -27,9 +26,19 @@ pub(super) struct History {
     leaderships: BTreeMap<u64, Leadership>,
     /// Terms of the snapshots that were sent to each node.
     snapshot_terms: BTreeMap<RaftId, BTreeSet<u64>>,
-    /// Indexes that a node had committed and not applied when it campaigned.
-    unapplied_in_campaigns: Vec<Range<u64>>,
+    candidates: Vec<Candidate>,
+    /// Index of the newest snapshot that each node has installed.
+    installed: BTreeMap<RaftId, u64>,
     lives: BTreeMap<RaftId, Life>,
+}
+
+/// A node at the start of a campaign. Only later steps show which of its entries change the members.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Candidate {
+    log: AbstractLog,
+    commit: u64,
+    /// Index whose configuration the node has used.
+    configured: u64,
 }
 
 /// The leader of one term, as it was at its last moment in that role.
@@ -59,6 +68,8 @@ struct Life {
     terms: BTreeMap<u64, TermOfNode>,
     /// Last entry of the node's log, to notice when the log loses entries.
     last: EntryId,
+    /// Indexes of the snapshots that the node has accepted.
+    snapshots: BTreeSet<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -83,7 +94,7 @@ impl History {
     ) -> Verdict {
         let own_term = node.memory.term;
         match *action {
-            Action::Start { .. } => self.start(id, node),
+            Action::Start { .. } => self.start(id, node)?,
             Action::EnterTerm { .. } => self.enter_term(id, node),
             Action::Campaign { .. } => self.campaign(id, node),
             Action::RequestVote { term, last, .. } => {
@@ -114,6 +125,11 @@ impl History {
                 self.record_lost_entries(id, node);
             }
             Action::Restore { snapshot } => self.restore(id, node, snapshot)?,
+            Action::Install { index } => {
+                let life = self.lives.entry(id).or_default();
+                require(life.snapshots.contains(&index), rule::INSTALLS_ACCEPTED)?;
+                self.installed.insert(id, index);
+            }
             Action::Acknowledge { to, term, index } => {
                 self.acknowledge(id, node, to, term, index)?
             }
@@ -153,9 +169,16 @@ impl History {
     ///
     /// `replaced` is the index of the configuration that the change replaces.
     pub fn check_change(&self, entry: EntryId, replaced: u64) -> Verdict {
-        let was_ignored =
-            self.unapplied_in_campaigns.iter().any(|indexes| indexes.contains(&entry.index));
-        require(!was_ignored, rule::CAMPAIGNS_AFTER_CHANGES)?;
+        // A candidate may have one unapplied change, and only if it has not committed that change.
+        for candidate in &self.candidates {
+            if entry.index > candidate.configured && candidate.log.contains(entry) {
+                let is_only_one = replaced <= candidate.configured;
+                require(
+                    is_only_one && entry.index > candidate.commit,
+                    rule::CAMPAIGNS_AFTER_CHANGES,
+                )?;
+            }
+        }
 
         // The majorities of two configurations are only sure to meet if one follows the other.
         let Some(leadership) = self.leaderships.get(&entry.term) else { return Ok(()) };
@@ -166,7 +189,11 @@ impl History {
         )
     }
 
-    fn start(&mut self, id: RaftId, node: &AbstractNode) {
+    fn start(&mut self, id: RaftId, node: &AbstractNode) -> Verdict {
+        // The node has never had the entries that a snapshot from its leader stands for.
+        let installed = self.installed.get(&id).copied().unwrap_or(0);
+        require(node.applied >= installed, rule::FINDS_WRITTEN_ENTRIES)?;
+
         let term = node.memory.term;
         // A sole voter leads before its term is durable. If the crash has undone that term, nobody
         // has heard of it, and the node may lead it again.
@@ -175,6 +202,7 @@ impl History {
         // The node may repeat the vote that it finds on its disk.
         self.lives.insert(id, Life::default());
         self.current_term(id, node).vote = node.memory.vote;
+        Ok(())
     }
 
     fn enter_term(&mut self, id: RaftId, node: &AbstractNode) {
@@ -194,17 +222,26 @@ impl History {
         current.vote = Some(id);
         current.has_campaigned = true;
         self.campaigns.insert((node.memory.term, id), node.memory.log.last());
-
-        // Only a later step may show that one of these entries is a membership change.
-        let unapplied = node.configured_index() + 1..node.known_commit() + 1;
-        if !unapplied.is_empty() {
-            self.unapplied_in_campaigns.push(unapplied);
-        }
+        self.candidates.push(Candidate {
+            log: node.memory.log.clone(),
+            commit: node.known_commit(),
+            configured: node.configured_index(),
+        });
     }
 
     fn lead(&mut self, id: RaftId, node: &AbstractNode, configuration: u64) -> Verdict {
         let memory = &node.memory;
         require(!self.leaderships.contains_key(&memory.term), "a term has one leader")?;
+
+        // Late votes can elect a node after a later term has begun, so only earlier terms count.
+        for (term, earlier) in self.leaderships.range(..memory.term) {
+            let own_commit = earlier.log.entry(earlier.commit).filter(|entry| entry.term == *term);
+            require(
+                own_commit.is_none_or(|entry| memory.log.contains(entry)),
+                "a leader has all that was committed up to its term",
+            )?;
+        }
+
         let exposed = memory.log.last().index;
         let leadership = Leadership {
             leader: id,
@@ -245,6 +282,7 @@ impl History {
         require(snapshot.index <= leadership.commit, rule::FOLLOWS_OWN_TERM)?;
         let terms = self.snapshot_terms.get(&id);
         require(terms.is_none_or(|terms| terms.contains(&term)), rule::FOLLOWS_OWN_TERM)?;
+        self.lives.entry(id).or_default().snapshots.insert(snapshot.index);
         self.record_lost_entries(id, node);
         Ok(())
     }
@@ -338,4 +376,32 @@ fn acknowledgeable(node: &AbstractNode, leadership: &Leadership) -> u64 {
     // leader that a later one has replaced can differ from a committed log, and it can commit
     // nothing that differs.
     node.memory.log.common_length(&leadership.log).max(node.memory.commit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a node whose log ends with an entry, which it has committed.
+    fn node_with(term: u64, last: EntryId) -> AbstractNode {
+        let mut node = AbstractNode::default();
+        node.memory.term = term;
+        node.memory.log.extend_to(last);
+        node.memory.commit = last.index;
+        node
+    }
+
+    /// The other rules should make both steps impossible. These two notice a gap in them.
+    #[test]
+    fn election_is_rejected_for_its_result() {
+        let committed = EntryId { index: 3, term: 2 };
+        let mut history = History::default();
+        assert_eq!(history.take(RaftId(1), &Action::Lead, &node_with(2, committed), 0), Ok(()));
+
+        let second = history.take(RaftId(2), &Action::Lead, &node_with(2, committed), 0);
+        assert_eq!(second, Err("a term has one leader"));
+        let behind = node_with(3, EntryId { index: 2, term: 2 });
+        let incomplete = history.take(RaftId(2), &Action::Lead, &behind, 0);
+        assert_eq!(incomplete, Err("a leader has all that was committed up to its term"));
+    }
 }

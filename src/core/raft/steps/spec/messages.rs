@@ -80,8 +80,10 @@ impl Messages {
             }
             Action::Accept { previous, ref entries, .. } => {
                 let end = entries.last().copied().unwrap_or(previous);
-                let is_received =
-                    matches!(received, Some(Content::Entries { last, .. }) if last == end);
+                let is_received = matches!(
+                    received,
+                    Some(Content::Entries { previous: start, last, .. }) if start == previous && last == end
+                );
                 require(is_received, rule::WAS_SENT)?;
             }
             Action::Restore { snapshot } => {

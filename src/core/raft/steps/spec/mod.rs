@@ -212,9 +212,14 @@ impl RaftSpec {
     }
 
     fn lead(&mut self, id: RaftId) -> Verdict {
-        let is_elected = match &self.nodes[&id].role {
+        let AbstractNode { role, memory, disk, .. } = &self.nodes[&id];
+        let configuration = self.configuration_of(id);
+        // A sole voter need not wait for its disk, because no other node can win that term.
+        let is_own_vote_safe =
+            disk.keeps_vote(memory.term, Some(id)) || configuration.has_quorum(|voter| voter == id);
+        let is_elected = match role {
             Role::Candidate { votes } => {
-                self.configuration_of(id).has_quorum(|voter| votes.contains(&voter))
+                is_own_vote_safe && configuration.has_quorum(|voter| votes.contains(&voter))
             }
             Role::Follower | Role::Leader { .. } => false,
         };
@@ -272,7 +277,9 @@ impl RaftSpec {
     fn apply(&mut self, id: RaftId, entry: EntryId, changes: Option<&[Change]>) -> Verdict {
         const SAME_CHANGES: &str = "all nodes apply the same membership changes";
         let node = self.nodes.entry(id).or_default();
-        require(entry.index == node.applied + 1, "a node applies entries in order")?;
+        // A snapshot has replaced the next entries until the node installs it.
+        let is_next = entry.index == node.applied + 1 && node.uninstalled_snapshot.is_none();
+        require(is_next, "a node applies entries in order")?;
         require(
             entry.index <= node.memory.commit && self.committed.contains(entry),
             "a node applies only committed entries",

@@ -71,7 +71,7 @@ impl State {
     }
 
     /// Returns true if this state has a later term, or has `term` and the vote for `candidate`, if one is given.
-    fn keeps_vote(&self, term: u64, candidate: Option<RaftId>) -> bool {
+    pub fn keeps_vote(&self, term: u64, candidate: Option<RaftId>) -> bool {
         self.term > term || self.term == term && (candidate.is_none() || self.vote == candidate)
     }
 }
@@ -137,7 +137,7 @@ impl AbstractNode {
         let mut written = unsynced.chain([&self.disk]);
         require(
             written.clone().any(|state| found.log.is_prefix_of(&state.log)),
-            "a restart finds only entries that the node has written",
+            rule::FINDS_WRITTEN_ENTRIES,
         )?;
 
         // A node saves a received snapshot before the rest of the write, and then takes its term.
@@ -153,7 +153,8 @@ impl AbstractNode {
         let highest_saved = self.written().commit.max(snapshot.index.min(self.applied));
         let highest_known = self.known_commit().min(found.log.common_length(&self.memory.log));
         require(
-            found.commit.max(snapshot.index) <= highest_saved.min(highest_known),
+            found.commit.max(snapshot.index) <= highest_saved.min(highest_known)
+                && snapshot.index <= self.configured_index(),
             "a restart finds only commits that the node has saved",
         )
     }
@@ -174,8 +175,7 @@ impl AbstractNode {
         )?;
         require(result.commit <= result.log.last().index, WRITES_OWN_COMMIT)?;
 
-        let first_rewritten = saved.entries.first().map_or(u64::MAX, |entry| entry.index);
-        let intact = result.log.common_length(&before.log).min(first_rewritten.saturating_sub(1));
+        let intact = result.log.common_length(&before.log);
         self.unsynced.push_back(Write { result, intact });
         Ok(())
     }
@@ -259,7 +259,8 @@ impl AbstractNode {
         if term < *own_term {
             return Ok(());
         }
-        require(*vote == Some(own_id) && log.last().term == term, rule::ONLY_LEADER_SENDS)?;
+        let has_led = *vote == Some(own_id) && log.last().term == term;
+        require(has_led || matches!(self.role, Role::Leader { .. }), rule::ONLY_LEADER_SENDS)?;
         require(
             log.contains(previous) && entries.iter().all(|entry| log.contains(*entry)),
             rule::SENDS_OWN_LOG,
@@ -314,10 +315,8 @@ impl AbstractNode {
 
     pub fn install(&mut self, index: u64) -> Verdict {
         let is_durable = self.memory.log.common_length(&self.disk.log) >= index;
-        require(
-            index > self.applied && Some(index) <= self.uninstalled_snapshot && is_durable,
-            "a node installs only a newer snapshot that it has accepted and made durable",
-        )?;
+        let is_accepted = Some(index) <= self.uninstalled_snapshot;
+        require(index > self.applied && is_accepted && is_durable, rule::INSTALLS_ACCEPTED)?;
         self.applied = index;
         self.uninstalled_snapshot.take_if(|newest| *newest == index);
         Ok(())

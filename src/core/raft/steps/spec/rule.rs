@@ -1,6 +1,7 @@
 //! Names of the rules that several places check. The other names stand at their checks.
 
 pub const WAS_SENT: &str = "a node receives only what was sent";
+pub const FINDS_WRITTEN_ENTRIES: &str = "a restart finds only entries that the node has written";
 
 pub const REQUEST_FOLLOWS_CAMPAIGN: &str = "a node asks for votes only in a term of its campaign";
 pub const REPORTS_LAST_ENTRY: &str = "a candidate reports the last entry of its log";
@@ -17,6 +18,8 @@ pub const FOLLOWS_OWN_TERM: &str =
 pub const ACKNOWLEDGES_ACCEPTED: &str =
     "an acknowledgement covers only entries of its leader, or committed ones";
 pub const ACKNOWLEDGES_DURABLE: &str = "an acknowledgement covers only durable entries";
+pub const INSTALLS_ACCEPTED: &str =
+    "a node installs only a newer snapshot that it has accepted and made durable";
 
 pub const CONFIRMS_ON_REQUEST: &str = "a node confirms only a heartbeat of its current term";
 pub const READ_INDEX_IS_NOTED: &str =
