@@ -75,6 +75,7 @@ pub async fn run(
     timeout(PATIENCE, retry(async || owners_on_a.has("job").await)).await??;
 
     // A Raft store is linearizable: all nodes see a write at once, and only one claim succeeds.
+    // The claim is not repeated: a second attempt could find the key of the first one.
     let if_absent = PutOptions { condition: Condition::Absent, ..PutOptions::default() };
     owners_on_a.put("job", "a", if_absent).await?;
     let late = owners_on_b.put("job", "b", if_absent).await.expect_err("a has the job");

@@ -20,19 +20,19 @@ struct Host {
 }
 
 /// Starts a founder of a new cluster. A real program draws the ids, the epoch and the seed at random.
-fn found(id: RaftId, founders: &[Member], now: Now) -> Result<Host> {
+fn start_founder(id: RaftId, founders: &[Member], now: Now) -> Result<Host> {
     let (meta, bytes) = raft::first_snapshot(ClusterId(1), 1, now.wall, founders);
     let identity = Identity { cluster: Some(ClusterId(1)), start: 1, ..Identity::new(id) };
     let (mut storage, _) = Storage::open(MemDisk::new(), StorageOptions::default())?;
     storage.save_snapshot(meta, &bytes)?;
-    storage.save_identity(&identity.encode())?; // 1.
+    storage.save_identity(&identity.encode())?; // 1: the identity is durable first.
 
     // A node always starts from what its disk holds, as after a crash.
     let (storage, recovered) = Storage::open(storage.into_disk(), StorageOptions::default())?;
     Ok(Host { node: Node::new(&identity, Options::default(), recovered, id.0, now)?, storage })
 }
 
-/// Carries out what a node has asked for (2). An error of the disk ends the whole program (6).
+/// Carries out what a node has asked for (2). An error of the disk is never retried (6).
 fn poll(Host { node, storage }: &mut Host, network: &mut Vec<Envelope>, now: Now) -> Result<()> {
     loop {
         if let Some(write) = node.poll_disk_write() {
@@ -41,24 +41,25 @@ fn poll(Host { node, storage }: &mut Host, network: &mut Vec<Envelope>, now: Now
             }
             storage.write(&write.batch)?;
             storage.sync()?;
-            node.handle_persisted(write.number, now); // 5.
+            node.handle_persisted(write.number, now); // 5: only after the sync.
         } else if let Some(job) = node.poll_snapshot() {
             let bytes = job.encode();
             storage.save_snapshot(job.meta(), &bytes)?;
             let saved =
                 SavedSnapshot { meta: job.meta(), length: job.encoded_len(), bytes: Some(bytes) };
             if let Some(index) = node.handle_snapshot_saved(saved, now) {
-                storage.compact(index)?; // 7.
+                storage.compact(index)?; // 7: the node says how far.
             }
         } else if let Some(envelope) = node.poll_transmit() {
-            network.push(envelope); // 4.
+            network.push(envelope); // 4: a message may leave at any time.
         } else if node.poll_state_change().is_none() {
+            // This example reads the state machine, and needs no reports of its changes.
             return Ok(());
         }
     }
 }
 
-/// Sends a request to the first host, and lets time pass until the host responds.
+/// Sends a request to the first host, and lets time pass until it responds. Later messages get lost.
 fn call(hosts: &mut [Host], id: RequestId, request: Request, now: &mut Now) -> Result<()> {
     hosts[0].node.handle_request(id, request, now.monotonic_ms + 60_000, *now);
     let mut network = Vec::new();
@@ -79,7 +80,7 @@ fn call(hosts: &mut [Host], id: RequestId, request: Request, now: &mut Now) -> R
                 host.node.handle_message(envelope, *now);
                 poll(host, &mut network, *now)?;
             }
-            host.node.handle_tick(*now); // 3.
+            host.node.handle_tick(*now); // 3: once in every `tick_ms`.
             poll(host, &mut network, *now)?;
         }
     }
@@ -90,7 +91,7 @@ pub fn run(out: &mut impl Write) -> Result<()> {
     let mut now = Now { monotonic_ms: 0, wall: UnixMillis(1_700_000_000_000) };
     let member = |id| Member { id: RaftId(id), name: format!("n{id}"), address: String::new() };
     let founders = [1, 2, 3].map(member);
-    let hosts = founders.iter().map(|founder| found(founder.id, &founders, now));
+    let hosts = founders.iter().map(|founder| start_founder(founder.id, &founders, now));
     let mut hosts = hosts.collect::<Result<Vec<_>>>()?;
 
     // The write waits for an election. Without a `raft::ClientSession`, it may be applied twice.
