@@ -17,7 +17,8 @@ STEPS = """
 class Deep(CloneTest):
     def setUp(self):
         super().setUp()
-        self.write("../output", "seeds=7\nm unique=9 executions=4\ntest result: ok. 2 passed\n| a | 3 | b |\ns: 19 of 20 found\n")
+        counts = "seeds=7\nm unique=9 executions=4\ntest result: ok. 2 passed\n| a | 3 | b |\ns: 19 of 20 found\n"
+        self.write("../output", f"{counts}5 guards are needed\n")
         self.commit(".ci/deep-steps", (HERE / "deep-steps").read_text().removesuffix('"$@"\n') + STEPS)
 
     def deep(self, *arguments, **variables):

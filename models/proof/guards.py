@@ -19,6 +19,9 @@ NOT_NEEDED = {
     ("accept_known", rules.FOLLOWS_OWN_TERM): "A candidate or a leader could acknowledge entries that it has.",
     ("accept_committed", rules.FOLLOWS_OWN_TERM): "A candidate or a leader could acknowledge entries that it has committed.",
     ("apply", "a node applies entries in order"): "The rules have no state machine. The replay shows that it misses no entry.",
+    ("install", "a node installs only a newer snapshot that it has accepted and made durable"): (
+        "The rules have no state machine, so any committed index would do."
+    ),
     ("send_probe", rules.ONLY_LEADER_SENDS): "Anybody could ask, because only the leader counts the confirmations.",
     ("give_read_index", rules.ONLY_LEADER_SENDS): "The other guards read the leader's records, which no other node has.",
 }

@@ -1,8 +1,9 @@
 """Checks that a run of real nodes follows the rules of the proof.
 
 The input is a file from `cargo sim --steps`. Each of its events fires the rule that has the same
-visible effect, and a false guard ends the replay. This mapping is trusted, so it decides nothing: it
-only finds the arguments of a rule, and a wrong argument makes a guard false.
+visible effect, and a false guard ends the replay. This mapping is trusted, so it does little. It finds
+the arguments of a rule, where a wrong argument makes a guard false, and requires that the rule's step
+is the one that the event reports.
 
 What a node does with a message is not always visible. For those steps, the replay fires each rule that
 may fire. That hides no fault, because the proof covers every sequence of rules.
@@ -24,9 +25,18 @@ from state import Entries, Image, State
 
 Event = dict[str, Any]
 
+READ_WAITS = "only a waiting read ends"
+VOTERS_STAY = "a configuration changes only as the applied entries say"
+
 
 class ForbiddenError(Exception):
     """A node has taken a step that no rule allows. The argument is the name of the false guard."""
+
+
+def require(holds: bool, guard: str) -> None:
+    """Ends the replay unless a guard holds."""
+    if not holds:
+        raise ForbiddenError(guard)
 
 
 class LeftOutError(Exception):
@@ -44,6 +54,8 @@ class Replay:
         self.fired = fired
 
         # The rest only helps to find arguments.
+        self.started: set[int] = set()
+        self.sent: set[int] = set()  # Hashes of the messages.
         self.write_count = 0
         self.unsynced: dict[int, deque[int]] = defaultdict(deque)
         self.received: dict[int, Event] = defaultdict(dict)  # The last message of each node.
@@ -57,8 +69,7 @@ class Replay:
     def fire(self, rule: Rule, *arguments: Any) -> None:
         """Fires a rule, or raises the name of its first false guard."""
         for name, holds in rule(self.state, *arguments):
-            if not holds:
-                raise ForbiddenError(name)
+            require(holds, name)
         self.fired[rule.__name__] += 1
 
     def may_fire(self, rule: Rule, *arguments: Any) -> bool:
@@ -74,9 +85,15 @@ class Replay:
         n = event["node"]
         if n not in self.cluster.voters:
             # A node that waits to be added can only start and fail requests. No voter writes to it.
-            if event["kind"] in ("Start", "Configure", "StartRead", "Fail") and not event.get("voters"):
-                return
-            raise LeftOutError("a node acts that is no voter")
+            require(event["kind"] in ("Start", "Configure", "StartRead", "Fail") and not event.get("voters"), VOTERS_STAY)
+            return
+
+        # The rules let any node receive most messages, but a real one reaches only its receiver.
+        if event["kind"] in ("Sent", "Received"):
+            message = hash(str([value for field, value in event.items() if field not in ("node", "kind")]))
+            require(event["kind"] == "Sent" or message in self.sent, rules.WAS_SENT)
+            self.sent.add(message)
+
         for take in (self.take_disk, self.take_election, self.take_log, self.take_read):
             if take(n, event):
                 return
@@ -86,10 +103,12 @@ class Replay:
         unsynced = self.unsynced[n]
         match event["kind"]:
             case "Start":
-                if event["snapshot"] is None or set(event["voters"]) != self.cluster.voters:
-                    raise LeftOutError("a node starts outside of the cluster")
-                found = self.image(event, Log.of([]))
-                self.fire(rules.restart, n, found, found.log.last().at, event["snapshot"][0])
+                if event["snapshot"] is None and n not in self.started:
+                    raise LeftOutError("a founder has missed the bootstrap, and starts with an empty log")
+                self.started.add(n)
+                found = self.image(event, Log.of([self.cluster.first]))
+                self.fire(rules.restart, n, found, found.log.last().at, (event["snapshot"] or self.cluster.first)[0])
+                require(set(event["voters"]) == self.cluster.voters, VOTERS_STAY)
                 unsynced.clear()
                 self.reads[n].clear()
                 self.received[n] = {}
@@ -100,7 +119,10 @@ class Replay:
                 self.fire(rules.write, n, self.write_count, image, image.log.last().at)
                 unsynced.append(self.write_count)
             case "Sync":
-                self.fire(rules.sync, n, unsynced.popleft() if unsynced else 0)
+                oldest = unsynced.popleft() if unsynced else 0
+                self.fire(rules.sync, n, oldest)
+                # No rule reads a synced write again, and each write holds a whole log.
+                self.state.writes[n, oldest] = self.state.writes[n, 0]
             case _:
                 return False
         return True
@@ -144,8 +166,10 @@ class Replay:
     def take_log(self, n: int, event: Event) -> bool:
         own = self.state.memory[n]
         match event:
-            case {"kind": "Append", "previous": [previous, _], "last": [last, term]}:
-                for index in range(min(previous + 1, last), last + 1):
+            case {"kind": "Append", "previous": previous, "last": [last, term]}:
+                # The rule allows gaps, because the proof has no arithmetic.
+                require(own.log.ends_with(Entry(*previous)), rules.ONLY_APPENDS)
+                for index in range(min(previous[0] + 1, last), last + 1):
                     self.fire(rules.append, n, Entry(index, term))
             case {"kind": "SendEntries"}:
                 entries = [Entry(*entry) for entry in event["entries"]]
@@ -159,11 +183,12 @@ class Replay:
             case {"kind": "Received", "content": "Entries" | "Snapshot"}:
                 self.receive_entries(n, event)
             case {"kind": "Accept"}:
-                message = self.entries_in(self.received[n])
+                message = self.received_entries(n)
                 self.fire(rules.accept, n, message._replace(last=Entry(*event["last"])))
                 self.accepted[n, own.term, message.last.at] = message.last
             case {"kind": "Restore"}:
                 last = Entry(*event["snapshot"])
+                require(self.received_entries(n).last == last, rules.WAS_SENT)
                 self.fire(rules.restore, n, last)
                 self.accepted[n, own.term, last.at] = last
             # With index 0, raft-rs only tells an outdated leader the new term.
@@ -182,12 +207,12 @@ class Replay:
                 self.commit(n, index)
             case {"kind": "Install", "index": index}:
                 self.fire(rules.install, n, index)
-            case {"kind": "Apply", "is_change": False}:
+            case {"kind": "Apply"}:
                 self.fire(rules.apply, n, Entry(*event["entry"]))
-            case {"kind": "Apply", "is_change": True}:
-                raise LeftOutError("the members change")
-            case {"kind": "Configure", "voters": voters} if set(voters) == self.cluster.voters:
-                pass
+                if event["is_change"]:
+                    raise LeftOutError("the members change")
+            case {"kind": "Configure", "voters": voters}:
+                require(set(voters) == self.cluster.voters, VOTERS_STAY)
             # These repeat other events, or say nothing but a term.
             case {"kind": "Send"} | {"kind": "Sent", "content": "Entries"}:
                 pass
@@ -203,6 +228,12 @@ class Replay:
             case {"content": "Snapshot"}:
                 return Entries(self.cluster.first, Entry(*message["last"]), message["last"][0])
         raise ForbiddenError(rules.WAS_SENT)
+
+    def received_entries(self, n: int) -> Entries:
+        """Returns the entries in the message that a node handles, which must be of the node's term."""
+        message = self.entries_in(self.received[n])
+        require(self.received[n]["term"] == self.state.memory[n].term, rules.FOLLOWS_OWN_TERM)
+        return message
 
     def receive_entries(self, n: int, event: Event) -> None:
         self.received[n] = event
@@ -225,16 +256,20 @@ class Replay:
         # After a restart or a snapshot, the node reports the commit index that the rule has set already.
         if index == self.state.memory[n].commit:
             return
+        require(index > self.state.memory[n].commit, rules.COMMIT_GROWS)
         message = self.received[n]
         match message.get("content"):
             case _ if self.state.leaders.has(n):
                 self.fire(rules.commit, n, index)
             case "Entries" | "Snapshot":
-                self.fire(rules.commit_by_entries, n, index, self.entries_in(message))
-            case "Heartbeat":
-                self.fire(rules.commit_by_heartbeat, n, self.entry_at(self.state.leader_log[message["term"]], index))
-            case _:
-                self.fire(rules.commit_by_notice, n, self.entry_at(self.state.memory[n].log, index))
+                self.fire(rules.commit_by_entries, n, index, self.received_entries(n))
+            case "Heartbeat" if message["term"] == self.state.memory[n].term and message["commit"] == index:
+                self.fire(rules.commit_by_heartbeat, n, self.entry_at(self.state.leader_log[message["term"]], message["commit"]))
+            case "ReadIndex":
+                self.fire(rules.commit_by_notice, n, Entry(message["index"], message["term"]))
+            case "Committed":
+                self.fire(rules.commit_by_notice, n, Entry(*message["entry"]))
+        require(index == self.state.memory[n].commit, rules.COMMIT_IS_TOLD)
 
     def take_read(self, n: int, event: Event) -> bool:
         match event:
@@ -254,6 +289,7 @@ class Replay:
             case {"kind": "Received", "context": _}:
                 self.receive_about_reads(n, event)
             case {"kind": "AnswerRead", "request": request, "index": index}:
+                require(request in self.reads[n], READ_WAITS)
                 self.answer_read(n, self.reads[n].pop(request), index)
             case {"kind": "Fail", "request": request}:
                 self.reads[n].pop(request, None)
@@ -324,19 +360,28 @@ class Result(NamedTuple):
 
 
 def replay(lines: Iterable[str]) -> Result:
-    """Replays the events of a run, up to the first one that the rules forbid or leave out."""
+    """Replays the events of a run, up to the first one that the rules forbid or leave out.
+
+    Raises ValueError for a line that is no known event.
+    """
     run = None
     fired: Counter[str] = Counter()
-    for number, line in enumerate(lines, 1):
-        event = json.loads(line)
+    numbered = enumerate(lines, 1)
+    for number, line in numbered:
+        if not line.strip():
+            continue
         try:
+            event = json.loads(line)
             run = run or Replay(event, fired)
             run.take(event)
         except ForbiddenError as error:
-            return Result(fired, str(error), f"line {number} breaks the rule that {error}: {line.strip()}")
+            return Result(fired, str(error), f"line {number} breaks the rule that {error}: {json.dumps(event)}")
         except LeftOutError as error:
-            return Result(fired, None, f"the replay ends at line {number}, because {error}")
-    return Result(fired, None, "the replay ends with the run")
+            total = number + sum(1 for _ in numbered)
+            return Result(fired, None, f"the replay ends at line {number} of {total}, because {error}")
+        except (ValueError, LookupError, TypeError) as error:
+            raise ValueError(f"line {number} is no event that the replay knows") from error
+    return Result(fired, None, "the replay ends with the run" if run else "the run has no Raft nodes")
 
 
 def main() -> int:
@@ -345,14 +390,16 @@ def main() -> int:
     path = parser.parse_args().file
     try:
         with path.open(encoding="utf-8-sig") as lines:
-            result = replay(line for line in lines if line.strip())
-    except (OSError, ValueError, KeyError, TypeError) as error:
-        print(f"error: {path} is no readable file from cargo sim --steps: {error!r}", file=sys.stderr)
+            result = replay(lines)
+    except (OSError, ValueError) as error:
+        reason = "it is not in UTF-8" if isinstance(error, UnicodeError) else error
+        print(f"error: {path}: {reason}; write the file with cargo sim --steps", file=sys.stderr)
+        return 2
+    if not result.fired and not result.broken_rule:
+        print(f"error: nothing was replayed: {result.end}", file=sys.stderr)
         return 2
     print(f"{result.fired.total()} steps follow the rules; {result.end}")
-    if result.broken_rule:
-        return 1
-    return 0 if result.fired else 2
+    return 1 if result.broken_rule else 0
 
 
 if __name__ == "__main__":

@@ -20,6 +20,7 @@ RULES: list[Rule] = []
 WAS_SENT = "a node receives only what was sent"
 TERM_GROWS = "a node's term only grows"
 VOTE_IS_DURABLE = "a vote is durable before it is sent"
+ONLY_APPENDS = "a leader only appends, and only entries of its term"
 ONLY_LEADER_SENDS = "only a leader sends entries, heartbeats and read indexes"
 SENDS_OWN_LOG = "a leader sends entries of its own log"
 ANNOUNCES_COMMITTED = "a node announces only what it has committed"
@@ -79,7 +80,10 @@ def sync(s: State, n: Node, w: Write) -> Guards:
 
 @rule
 def restart(s: State, n: Node, found: Image, end: Index, snapshot: Index) -> Guards:
-    """The node crashes, and finds its disk with any parts of its unsynced writes, up to `end`."""
+    """The node crashes. It finds a term with its vote, and a log up to `end`, each from its disk or an unsynced write.
+
+    The storage must never let the entries of a write, or its removal of entries, survive without the write's term.
+    """
     own = s.memory[n]
     disk = s.disk[n]
 
@@ -104,6 +108,7 @@ def restart(s: State, n: Node, found: Image, end: Index, snapshot: Index) -> Gua
     yield (
         "a restart finds only commits that the node has saved",
         all_of(
+            any_of(snapshot <= s.applied[n], s.restored.has(n, snapshot)),
             snapshot <= found.commit,
             found.commit <= own.commit,
             found.log.up_to(found.commit).equals(own.log.up_to(found.commit)),
@@ -113,7 +118,7 @@ def restart(s: State, n: Node, found: Image, end: Index, snapshot: Index) -> Gua
     s.disk[n] = found
     s.applied[n] = snapshot
     _become_follower(s, n)
-    for lost in (s.unsynced, s.held_requests, s.held_votes, s.held_acknowledgements, s.held_confirmations):
+    for lost in (s.unsynced, s.restored, s.held_requests, s.held_votes, s.held_acknowledgements, s.held_confirmations):
         lost.clear(n)
     # If the candidate asks again, the node repeats its vote.
     s.held_votes.add(n, found.term, found.vote)
@@ -219,7 +224,7 @@ def append(s: State, n: Node, entry: Entry) -> Guards:
     own = s.memory[n]
     yield "only a leader creates entries", s.leaders.has(n)
     yield (
-        "a leader only appends, and only entries of its term",
+        ONLY_APPENDS,
         all_of(is_false(own.log.reaches(entry.at)), own.commit < entry.at, entry.term == own.term),
     )
     s.memory[n] = own._replace(log=own.log.plus(entry))
@@ -271,6 +276,7 @@ def restore(s: State, n: Node, last: Entry) -> Guards:
         all_of(own.commit < last.at, is_false(own.log.has(last))),
     )
     s.memory[n] = own._replace(log=s.carried[own.term].up_to(last.at), commit=last.at)
+    s.restored.add(n, last.at)
     s.held_acknowledgements.add(n, own.term, last)
 
 
@@ -392,6 +398,8 @@ def apply(s: State, n: Node, entry: Entry) -> Guards:
 @rule
 def install(s: State, n: Node, index: Index) -> Guards:
     """The node replaces its state machine with a snapshot."""
+    is_newer = all_of(s.applied[n] < index, s.restored.has(n, index), s.disk[n].log.reaches(index))
+    yield "a node installs only a newer snapshot that it has accepted and made durable", is_newer
     yield APPLIES_COMMITTED, index <= s.memory[n].commit
     s.applied[n] = index
 

@@ -46,6 +46,7 @@ class State:
     candidates: Table[Node]
     leaders: Table[Node]
     applied: Map[Node, Index]
+    restored: Table[Node, Index]  # The snapshots that it has accepted since its start.
     received_votes: Table[Node, Term, Node]  # The candidate, its term and the voter.
     led: Table[Node, Term]
 

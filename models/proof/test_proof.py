@@ -12,44 +12,46 @@ from unittest import mock
 import concrete
 import guards
 import prove
+import replay
 import rules
 import symbolic
 from logic import Entry, Index, Term, all_of, any_of, is_false
-from replay import replay
 
-SPEC = Path(__file__).parents[2] / "src/core/raft/steps/spec"
+SPEC = Path(__file__).parents[2] / "src/core/raft/steps"
 
 ONLY_IN_RAFT_SPEC = {
     # The proof shows these.
     "a term has one leader",
+    "a leader has all that was committed up to its term",
     "all nodes commit the same entries, and a leader commits them first",
     "a snapshot contains only committed entries",
     "a read sees every entry that was committed before the read began",
     # Here they follow from other guards, or from the shape of a rule.
     "a restart finds no entry of a later term",
     "a leader sends consecutive entries",
-    "only a waiting read ends",
+    "a log has no gaps, and its terms never decrease",
     # The proof holds without these.
     "a message carries a term that its sender has had",
-    "a node installs only a newer snapshot that it has accepted and made durable",
     # These concern membership changes.
     "a new node has no vote, and no entries or commits after its snapshot",
     "only a voter campaigns",
     "only a voter leads",
+    "a membership change leaves a voter",
+    "a joint configuration ends once, and before the next change",
     "a node campaigns only after it has applied its committed membership changes",
     "a leader proposes a membership change only after it has applied the one before",
     "a node writes its commit index when it applies a membership change",
     "all nodes apply the same membership changes",
-    "a configuration changes only as the applied entries say",
 }
 
 
 class Names(unittest.TestCase):
     def test_both_specifications_have_the_same_guards(self):
-        sources = "".join(path.read_text() for path in SPEC.glob("*.rs"))
-        code = re.sub(r"//.*", "", sources)
+        sources = "".join(path.read_text() for path in [*SPEC.glob("spec/*.rs"), SPEC / "configuration.rs", SPEC / "log.rs"])
+        code = re.sub(r"(//|write!).*", "", sources)
         in_rust = {text for text in re.findall(r'"([^"]*)"', code) if " " in text}
         in_proof = {name for rule in rules.RULES for name in guard_names(rule)} - {rules.IN_ORDER}
+        in_proof |= {replay.READ_WAITS, replay.VOTERS_STAY}
         self.assertEqual(in_proof, in_rust - ONLY_IN_RAFT_SPEC)
         self.assertLessEqual(ONLY_IN_RAFT_SPEC, in_rust)
 
@@ -88,19 +90,80 @@ class Failures(unittest.TestCase):
         self.assertRaises(TypeError, prove.unfold, branches)
         self.assertRaises(AssertionError, prove.unfold, is_early)
 
-    def test_replay_refuses_an_event_that_it_does_not_know(self):
-        start = {
-            "node": 1,
-            "kind": "Start",
-            "term": 1,
-            "vote": None,
-            "commit": 1,
-            "snapshot": [1, 1],
-            "entries": [],
-            "voters": [1, 2],
-        }
-        self.assertEqual(replay([json.dumps(start)]).fired, {"restart": 1})
-        self.assertRaises(ValueError, replay, [json.dumps(start), json.dumps({"node": 1, "kind": "Lease"})])
+
+def start(node, **changes):
+    first = {"term": 1, "vote": None, "commit": 1, "snapshot": [1, 1], "entries": [], "voters": [1, 2]}
+    return {"node": node, "kind": "Start"} | first | changes
+
+
+def save(node, term, vote, entries):
+    write = {"node": node, "kind": "Write", "term": term, "vote": vote, "commit": 1, "snapshot": None, "entries": entries}
+    return [write, {"node": node, "kind": "Sync"}]
+
+
+def heartbeat(kind, commit):
+    fields = {"from": 1, "to": 2, "term": 2, "content": "Heartbeat", "commit": commit, "context": None}
+    return {"node": 1 if kind == "Sent" else 2, "kind": kind} | fields
+
+
+ENTRIES = {"from": 1, "to": 2, "term": 2, "content": "Entries", "previous": [1, 1], "last": [2, 2], "commit": 1}
+COMMITTED_RUN = [
+    start(1),
+    start(2),
+    {"node": 1, "kind": "Campaign", "term": 2},
+    *save(1, 2, 1, []),
+    {"node": 1, "kind": "RequestVote", "to": 2, "term": 2, "last": [1, 1]},
+    {"node": 2, "kind": "EnterTerm", "term": 2},
+    {"node": 2, "kind": "Vote", "candidate": 1, "last": [1, 1]},
+    *save(2, 2, 1, []),
+    {"node": 2, "kind": "GrantVote", "to": 1, "term": 2},
+    {"node": 1, "kind": "ReceiveVote", "from": 2},
+    {"node": 1, "kind": "Lead"},
+    {"node": 1, "kind": "Append", "previous": [1, 1], "last": [2, 2]},
+    *save(1, 2, 1, [[2, 2]]),
+    {"node": 1, "kind": "SendEntries", "term": 2, "commit": 1, "previous": [1, 1], "entries": [[2, 2]]},
+    {"node": 1, "kind": "Sent"} | ENTRIES,
+    {"node": 2, "kind": "Received"} | ENTRIES,
+    {"node": 2, "kind": "Accept", "last": [2, 2]},
+    *save(2, 2, 1, [[2, 2]]),
+    {"node": 2, "kind": "Acknowledge", "term": 2, "index": 2},
+    {"node": 1, "kind": "ReceiveAcknowledgement", "from": 2, "index": 2},
+    {"node": 1, "kind": "Commit", "index": 2},
+]
+"""Node 1 leads term 2, and commits entry 2. Node 2 has that entry."""
+
+
+class Mapping(unittest.TestCase):
+    """The replay must not turn a wrong event into a step that the rules allow."""
+
+    def after_commit(self, *events):
+        return replay.replay([json.dumps(event) for event in COMMITTED_RUN + list(events)])
+
+    def assert_rejected(self, words, *events):
+        self.assertIsNone(self.after_commit(*events[:-1]).broken_rule)
+        self.assertIn(words, self.after_commit(*events).broken_rule or "")
+
+    def test_follower_commits_only_on_the_message_that_it_has_received(self):
+        commit = {"node": 2, "kind": "Commit", "index": 2}
+        sent = [heartbeat("Sent", 1), heartbeat("Sent", 2)]
+        self.assertIsNone(self.after_commit(*sent, heartbeat("Received", 2), commit).broken_rule)
+        self.assert_rejected("has told it", *sent, heartbeat("Received", 1), commit)
+        self.assert_rejected("was sent", heartbeat("Received", 2))
+
+    def test_leader_leaves_no_gap(self):
+        self.assert_rejected("only appends", {"node": 1, "kind": "Append", "previous": [5, 2], "last": [6, 2]})
+
+    def test_only_a_real_membership_change_ends_the_replay(self):
+        change = {"node": 1, "kind": "Apply", "entry": [2, 2], "is_change": True}
+        self.assertIn("the members change", self.after_commit(change).end)
+        self.assert_rejected("in order", change | {"entry": [99, 9]})
+        self.assert_rejected("durable term", start(2, term=0, commit=0, snapshot=None, voters=[]))
+        self.assert_rejected(replay.VOTERS_STAY, start(2, term=2, vote=1, entries=[[2, 2]], voters=[2]))
+        self.assert_rejected(replay.VOTERS_STAY, {"node": 9, "kind": "Lead"})
+
+    def test_unknown_event_is_an_error_with_its_line(self):
+        with self.assertRaisesRegex(ValueError, f"line {len(COMMITTED_RUN) + 1}"):
+            self.after_commit({"node": 1, "kind": "Lease"})
 
 
 class Vocabulary(unittest.TestCase):
