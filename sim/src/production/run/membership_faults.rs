@@ -2,7 +2,7 @@
 //!
 //! Each fault begins only while the cluster is *settled*: the previous change is complete, and the
 //! members are the hosts that the simulator has added. The cluster can therefore always recover: at
-//! most one voter has lost its disk or changed its address, and at least three voters remain.
+//! most one member has lost its disk or changed its address, and most voters keep their disks.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -95,7 +95,12 @@ impl Run {
         }
 
         // Also skip it while the cluster may still be replacing a member that lost its disk.
-        if self.is_membership_changing().await {
+        let Some(SettledCluster { leader, .. }) = self.settled_cluster().await else { return };
+
+        // Members that may not vote can leave only two voters, and Raft then needs both disks.
+        let name = self.shared.lock().host(host_index).name();
+        let is_voter = leader.raft.voters.iter().any(|id| leader.members[id].name == name);
+        if is_voter && leader.raft.voters.len() < 3 {
             return;
         }
 
