@@ -79,9 +79,17 @@ impl DurableState {
     }
 
     pub fn record_snapshot(&mut self, meta: SnapshotMeta) {
-        if meta.index >= self.snapshot_index {
-            self.snapshot_index = meta.index;
-            self.snapshot_term = meta.term;
+        if meta.index < self.snapshot_index {
+            return;
+        }
+        self.snapshot_index = meta.index;
+        self.snapshot_term = meta.term;
+
+        // A leader's snapshot replaces a log that contradicts it, even if a crash prevents the reset.
+        let is_contradicted = self.term_at(meta.index).is_some_and(|term| term != meta.term);
+        if meta.index < self.last_index && is_contradicted {
+            self.last_index = meta.index;
+            self.terms_by_first_index.clear();
         }
     }
 
