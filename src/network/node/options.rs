@@ -124,7 +124,7 @@ pub trait NodeObserver: Send + Sync {
     fn received(&self, _envelope: &raft::Envelope) {}
 
     /// Reports what the Raft node has done for one input.
-    #[cfg(madsim)]
+    #[cfg(simulated)]
     #[doc(hidden)]
     fn raft_events(&self, _cluster: raft::ClusterId, _events: &[raft::steps::Event]) {}
 

@@ -19,7 +19,7 @@ mod commit_notices;
 mod disk;
 mod handover;
 mod membership;
-#[cfg(madsim)]
+#[cfg(simulated)]
 mod observed_node;
 mod other_clusters;
 mod output;
@@ -106,9 +106,9 @@ pub(super) struct Driver {
 /// A node that belongs to a cluster, with its Raft node and the task that writes to its disk.
 struct RunningMember {
     driver: Driver,
-    #[cfg(not(madsim))]
+    #[cfg(not(simulated))]
     node: raft::Node,
-    #[cfg(madsim)]
+    #[cfg(simulated)]
     node: observed_node::ObservedNode,
     disk: DiskTask,
     membership: MembershipController,
@@ -260,7 +260,7 @@ impl RunningMember {
             node.handle_known_format(*id, *format);
         }
 
-        #[cfg(madsim)]
+        #[cfg(simulated)]
         let node = observed_node::ObservedNode::new(node, options.observer().cloned());
 
         // Disk writes are slow, so a separate task takes over the storage.
