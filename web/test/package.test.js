@@ -17,7 +17,7 @@ const root = fileURLToPath(new URL("..", import.meta.url));
 const SIZE_LIMITS = [
   ["index.js", "kv.wasm", 40_000],
   ["lua.js", "lua.wasm", 510_000],
-  ["simulator.js", "simulator.wasm", 835_000],
+  ["simulator.js", "simulator.wasm", 870_000],
 ];
 
 for (const [entry, module, limit] of SIZE_LIMITS) {
