@@ -35,7 +35,7 @@ def judge(step: Step, guard: str) -> str:
     # Without a guard, Z3 often searches until it gives up. A search for a small example ends sooner.
     for name, answer in check_step(replace(step, guards=others), EFFORT // 4):
         if answer != "unsat" and name in step.claims:
-            if has_example(*others.values(), is_false(step.claims[name])):
+            if has_example(*others.values(), is_false(step.claims[name]), effort=3 * EFFORT):
                 return "needed"
             verdict = "undecided"
     return verdict

@@ -51,13 +51,13 @@ def solve(*formulas: Truth, effort: int = EFFORT, **options: bool) -> str:
     return str(solver.check())
 
 
-def has_example(*formulas: Truth) -> bool:
+def has_example(*formulas: Truth, effort: int = EFFORT // 4) -> bool:
     """Looks for a small state that satisfies all axioms, the whole invariant and the formulas."""
     facts = [for_all(lambda q1, q2: meet(q1, q2)), *INVARIANT.values(), *formulas]
     for size in EXAMPLE_SIZES:
         # There is one vote for each node, and one for nobody.
         limits = [has_at_most(kind, size + (str(sort) == "Vote")) for kind, sort in SORTS.items()]
-        if solve(*facts, *limits, effort=EFFORT // 4, ematching=False) == "sat":
+        if solve(*facts, *limits, effort=effort, ematching=False) == "sat":
             return True
     return False
 
