@@ -95,7 +95,8 @@ pub fn run(out: &mut impl Write) -> Result<()> {
     let mut hosts = hosts.collect::<Result<Vec<_>>>()?;
 
     // The write waits for an election. Without a `raft::ClientSession`, it may be applied twice.
-    let (keyspace, key) = (Keyspace::new("app")?, Key::new("owner")?);
+    let keyspace = Keyspace::new("app")?;
+    let key = Key::new("owner")?;
     let value = Encoded::new(&"Alice".into())?;
     let qualified = QualifiedKey::new(&keyspace, &key);
     let write = kv::Write::Put {

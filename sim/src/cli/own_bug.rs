@@ -197,7 +197,8 @@ impl Verdict {
         if is_caught {
             return Vec::new();
         }
-        let (command, bug_flag) = (simulator.command(), argument(&bug.path));
+        let command = simulator.command();
+        let bug_flag = argument(&bug.path);
         let mut steps = Vec::new();
         if bug.affects_program() {
             let seeds = (self.runs * MORE_SEEDS_FACTOR).max(simulator.seeds_for_own_bug());

@@ -74,7 +74,8 @@ impl OwnBug {
         let hash = format!("{:016x}", xxh3_64(format!("{patched_sources:?}").as_bytes()));
         let changed_files: Vec<_> = patched_sources.into_keys().collect();
         // Cargo lists the sources of a program in a *dep-info* file next to the program.
-        let dep_info = env::current_exe().and_then(|it| fs::read_to_string(it.with_extension("d")));
+        let dep_info =
+            env::current_exe().and_then(|program| fs::read_to_string(program.with_extension("d")));
         Ok(Self {
             program,
             path: path.to_owned(),
@@ -130,7 +131,8 @@ pub fn absent_from(dep_info: &str, main_file: &str, files: &[String]) -> Vec<Str
     };
     let is_compiled = |file: &str| {
         // Cargo has compiled either the original file or its patched copy in the folder `out`.
-        let (original, copy) = (format!("{root}{file}"), format!("/out/{file}"));
+        let original = format!("{root}{file}");
+        let copy = format!("/out/{file}");
         paths.iter().any(|path| *path == original || path.ends_with(&copy))
     };
     files.iter().filter(|file| !is_compiled(file)).cloned().collect()
