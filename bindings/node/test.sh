@@ -40,7 +40,7 @@ npm pack --ignore-scripts --pack-destination "$work" >/dev/null
 cd "$work/project"
 echo '{}' >package.json
 npm install --offline "$work"/plimsoll-kv-*.tgz
-ln -s "$tools/node_modules/better-sqlite3" node_modules
+ln -s "$tools"/node_modules/{better-sqlite3,esbuild} node_modules
 cp -r "$source/test" .
 "$tools/node_modules/.bin/tsc" --strict --target es2022 --module node16 test/types.mts
 

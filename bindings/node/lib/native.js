@@ -40,19 +40,40 @@
 /** @type {{ Engine: new (callback: Callback) => Engine, subscribe(thread: number, callback: Callback): void } & Constants} */
 const addon = load();
 
-/** A package that was built from a clone contains the addon. A released one has a package for each platform. */
+/**
+ * A package that was built from a clone contains the addon. A released one has a package for each platform.
+ *
+ * A bundler follows only a `require` with a literal name, and accepts a missing module only directly inside `try`.
+ */
 function load() {
+  try {
+    // @ts-expect-error TypeScript can't read an addon.
+    return require("../plimsoll.node");
+  } catch (error) {
+    throwUnlessMissing(error);
+  }
+
   const ending = process.platform === "linux" ? "-gnu" : process.platform === "win32" ? "-msvc" : "";
   const name = `plimsoll-kv-${process.platform}-${process.arch}${ending}`;
-  // @ts-expect-error TypeScript can't read an addon.
-  for (const attempt of [() => require("../plimsoll.node"), () => require(name)]) {
-    try {
-      return attempt();
-    } catch (error) {
-      if (/** @type {NodeJS.ErrnoException} */ (error).code !== "MODULE_NOT_FOUND") throw error;
-    }
+  try {
+    // These are the PLATFORMS of `.ci/dist`.
+    // @ts-expect-error Only a release has this package.
+    if (name === "plimsoll-kv-linux-x64-gnu") return require("plimsoll-kv-linux-x64-gnu");
+    // @ts-expect-error Only a release has this package.
+    if (name === "plimsoll-kv-darwin-arm64") return require("plimsoll-kv-darwin-arm64");
+    // @ts-expect-error Only a release has this package.
+    if (name === "plimsoll-kv-win32-x64-msvc") return require("plimsoll-kv-win32-x64-msvc");
+    // Users may have built the package of another platform themselves.
+    return require(name);
+  } catch (error) {
+    throwUnlessMissing(error);
   }
   throw new Error(`plimsoll-kv lacks its engine; install the release's file ${name}-*.tgz too, or run npm pack in a clone of Plimsoll`);
+}
+
+/** @param {unknown} error */
+function throwUnlessMissing(error) {
+  if (/** @type {NodeJS.ErrnoException} */ (error).code !== "MODULE_NOT_FOUND") throw error;
 }
 
 module.exports = { addon };
