@@ -1,8 +1,12 @@
 // Turns the answers of the native module into promises. A pending call keeps the event loop alive; nothing else does.
+//
+// A test runner may replace the timers, `hrtime`, `nextTick` and `queueMicrotask` before the package loads, also in Node's modules.
+// The engine runs in real time, so the package uses none of them.
 "use strict";
 
-const { hrtime } = require("node:process");
-const { setImmediate, setInterval } = require("node:timers");
+const { performance } = require("node:perf_hooks");
+const { scheduler } = require("node:timers/promises");
+const { MessageChannel } = require("node:worker_threads");
 const { PlimsollError } = require("./error.js");
 const { decode } = require("./values.js");
 
@@ -13,8 +17,9 @@ const { decode } = require("./values.js");
 const resolvers = new Map();
 let lastId = 0;
 let pendingCalls = 0;
-/** Does nothing, but keeps the event loop alive while it is referenced. */
-const timer = setInterval(() => {}, 2 ** 31 - 1).unref();
+/** Receives nothing, but keeps the event loop alive while it is referenced. */
+const idlePort = new MessageChannel().port1;
+idlePort.unref();
 
 /** @type {Callback} */
 function receive(id, isOk, answer) {
@@ -38,11 +43,11 @@ function expectReply(id = ++lastId) {
  * @param {Promise<T>} promise
  */
 async function keepAlive(promise) {
-  if (pendingCalls++ === 0) timer.ref();
+  if (pendingCalls++ === 0) idlePort.ref();
   try {
     return await promise;
   } finally {
-    if (--pendingCalls === 0) timer.unref();
+    if (--pendingCalls === 0) idlePort.unref();
   }
 }
 
@@ -78,9 +83,10 @@ function parse(answer) {
 }
 
 /** Time after which a series of reads lets the event loop run. */
-const TURN_NANOSECONDS = 1_000_000n;
-const now = hrtime.bigint;
-/** @type {{ end: bigint, next: Promise<unknown> } | undefined} The turn of the event loop, once it has had a read. */
+const TURN_MILLISECONDS = 1;
+/** @type {() => number} Test runners replace the global `performance` or its `now`, but leave the prototype alone. */
+const now = Object.getPrototypeOf(performance).now.bind(performance);
+/** @type {{ end: number, next: Promise<unknown> } | undefined} The turn of the event loop, once it has had a read. */
 let turn;
 
 /**
@@ -98,7 +104,7 @@ async function read(start, toResult = parse) {
     return toResult(answer);
   }
   // Without this, a loop that polls a key would keep all timers and sockets waiting.
-  turn ??= { end: now() + TURN_NANOSECONDS, next: new Promise((resolve) => setImmediate(() => resolve((turn = undefined)))) };
+  turn ??= { end: now() + TURN_MILLISECONDS, next: scheduler.yield().then(() => (turn = undefined)) };
   if (now() > turn.end) await turn.next;
   return toResult(atOnce);
 }

@@ -66,7 +66,8 @@ function onWarning(listener) {
   if (!listeners) {
     addon.subscribe(threadId, (_, isError, line) => {
       if (!listeners?.size && String(line).startsWith("plimsoll::call:")) process.emitWarning(String(line), "PlimsollWarning");
-      listeners?.forEach((each) => queueMicrotask(() => each({ level: isError ? "error" : "warn", message: String(line) })));
+      // Fake timers may have replaced `queueMicrotask`.
+      listeners?.forEach((each) => Promise.resolve().then(() => each({ level: isError ? "error" : "warn", message: String(line) })));
     });
   }
   (listeners ??= new Set()).add(listener);

@@ -53,7 +53,8 @@ class Lock {
    */
   get [Symbol.asyncDispose]() {
     let isUnprotectedBlock = false;
-    if (this.#wasReleased) queueMicrotask(() => (isUnprotectedBlock = true));
+    // Fake timers may have replaced `queueMicrotask`.
+    if (this.#wasReleased) Promise.resolve().then(() => (isUnprotectedBlock = true));
     return async () => {
       if (isUnprotectedBlock) throw invalid(USED_AGAIN);
       if (!this.#wasReleased) await this.release();
