@@ -75,6 +75,8 @@ export interface Store<T = unknown> {
 
   /** Returns all entries with a prefix, in order. It reads a page at a time. */
   items(options?: { prefix?: string | undefined }): AsyncGenerator<Entry<T>, void, undefined>;
+  /** Returns the keys of `items`, without reading the values. */
+  keys(options?: { prefix?: string | undefined }): AsyncGenerator<string, void, undefined>;
   /** Returns the value of each key, or null. The values form no snapshot. */
   getMany(keys: Iterable<string>): Promise<(T | null)[]>;
   /** Writes any number of values. Only a batch of up to 128 keys and 1 MiB is atomic, in a store with transactions. */

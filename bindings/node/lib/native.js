@@ -20,6 +20,7 @@
  * @property {(id: number, key: string) => Payload | null} entry
  * @property {(id: number, key: string) => Payload | null} has
  * @property {(id: number, prefix: string, after: string, limit: number) => void} list
+ * @property {(id: number, prefix: string, after: string) => void} keys
  * @property {(id: number, write: Write) => void} write
  * @property {(id: number, writes: Write[]) => void} transact
  * @property {(id: number, operation: string | undefined) => void} resolve

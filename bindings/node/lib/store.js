@@ -156,6 +156,16 @@ class Store {
     }
   }
 
+  /** @type {api.Store<any>["keys"]} */
+  async *keys(options) {
+    const { prefix = "" } = check.options(options, { prefix: check.text });
+    let page = { keys: [], cursor: "", hasMore: true };
+    while (page.hasMore) {
+      page = await call((id) => this.#store.keys(id, prefix, page.cursor));
+      yield* page.keys;
+    }
+  }
+
   /** @type {api.Store<any>["getMany"]} */
   async getMany(keys) {
     const checked = toKeys(keys);

@@ -179,6 +179,18 @@ impl Store {
         });
     }
 
+    /// Answers with the keys of a page, without reading its values.
+    #[napi(catch_unwind)]
+    pub fn keys(&self, id: i64, prefix: String, after: String) {
+        let store = self.handle.clone();
+        let query = ListQuery::new().prefix(prefix).after(after).limit(usize::MAX).without_values();
+        self.link.call(id).run_json(async move {
+            let page = store.list(&query).await?;
+            let keys = Vec::from_iter(page.items.iter().map(|entry| entry.key.as_str()));
+            Ok(json!({ "keys": keys, "cursor": page.cursor, "hasMore": page.has_more }))
+        });
+    }
+
     /// Answers with the result of a put or a delete.
     #[napi(catch_unwind)]
     pub fn write(&self, id: i64, write: Write) {

@@ -3,6 +3,7 @@
 const assert = require("node:assert/strict");
 const { execFileSync } = require("node:child_process");
 const { test } = require("node:test");
+const { setTimeout: sleep } = require("node:timers/promises");
 const { openStore, run } = require("./support.js");
 
 test("concurrent updates run their functions once each", async (t) => {
@@ -36,6 +37,35 @@ test("iteration passes the size of a page while keys are deleted", async (t) => 
   for await (const { key } of store.items()) count += await store.delete(key);
   assert.equal(count, 1100);
 });
+
+async function listKeys(store, options) {
+  const keys = [];
+  for await (const key of store.keys(options)) keys.push(key);
+  return keys;
+}
+
+for (const id of ["app:cache", "app:deployments"]) {
+  test(`keys of ${id} pass several pages, and stay within their prefix`, async (t) => {
+    const { store } = await openStore(t, id);
+    assert.deepEqual(await listKeys(store), []);
+    const keys = Array.from({ length: 2100 }, (_, n) => `k${n}`).sort();
+    const all = ["a", ...keys, "z"];
+    await store.setMany(all.map((key) => [key, 1]));
+    assert.deepEqual(await listKeys(store), all);
+    assert.deepEqual(await listKeys(store, { prefix: "k" }), keys);
+  });
+
+  test(`keys of ${id} come in byte order, without those that have expired`, async (t) => {
+    const { store } = await openStore(t, id);
+    // JavaScript would sort the last two the other way round.
+    const keys = [" ", '"\\', "%", "__proto__", "value", "é", "\uff5e", "😀"];
+    await store.setMany(keys.map((key) => [key, new Uint8Array(1)]));
+    await store.set("expired", 1, { ttl: 0.05 });
+    while (await store.has("expired")) await sleep(10);
+    assert.deepEqual(await listKeys(store), keys);
+    assert.deepEqual(await listKeys(store, { prefix: "%" }), ["%"]);
+  });
+}
 
 test("warnings reach their listeners, which keep no process alive", async () => {
   const source = `

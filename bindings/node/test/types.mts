@@ -26,6 +26,9 @@ export async function onlyCompiled(jobs: Store<Job>) {
   for await (const { events } of await jobs.watch({ after: (await jobs.list()).position })) {
     for (const event of events) if (event.type === "put") event.entry.value.owner satisfies string | null;
   }
+  for await (const key of jobs.keys({ prefix: "a" })) key satisfies string;
+  // @ts-expect-error The prefix is an option.
+  jobs.keys("a");
   // @ts-expect-error The key may be absent.
   (await jobs.get("a")).owner;
   // @ts-expect-error The value has another type.
