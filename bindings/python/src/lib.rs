@@ -14,6 +14,8 @@ mod intercept;
 mod log;
 mod results;
 mod store;
+#[cfg(unix)]
+mod uwsgi;
 mod value;
 
 #[pyo3::pymodule]
@@ -32,6 +34,9 @@ mod _native {
     use crate::results::begin_exit;
     #[pymodule_export]
     use crate::store::{Store, Update};
+    #[cfg(unix)]
+    #[pymodule_export]
+    use crate::uwsgi::prepare_uwsgi_master;
     #[pymodule_export]
     const IGNORED_CONFIG: &str = plimsoll_bindings::IGNORED_CONFIG;
 }

@@ -1,4 +1,4 @@
-//! The queue in which the engine's warnings wait for a thread of Python.
+//! The queue in which the engine's warnings wait for the thread that logs them.
 
 use std::sync::{Arc, Condvar, Mutex};
 
@@ -11,21 +11,44 @@ use crate::daemon::protect_thread;
 /// Lines, each with true for an error.
 type Lines = Vec<(bool, String)>;
 
+#[derive(Default)]
+pub struct Queue {
+    lines: Mutex<Lines>,
+    has_grown: Condvar,
+}
+
+impl Queue {
+    /// Waits until there is something to take.
+    pub fn wait(&self) {
+        drop(self.has_grown.wait_while(lock(&self.lines), |lines| lines.is_empty()));
+    }
+
+    pub fn take(&self) -> Lines {
+        std::mem::take(&mut lock(&self.lines))
+    }
+}
+
 /// Receives the warnings of this process from its creation on.
 #[pyclass(frozen, module = "plimsoll._native")]
-pub struct Log(Arc<(Mutex<Lines>, Condvar)>);
+pub struct Log(Arc<Queue>);
+
+impl Log {
+    pub fn queue(&self) -> Arc<Queue> {
+        Arc::clone(&self.0)
+    }
+}
 
 #[pymethods]
 impl Log {
     #[new]
     fn new() -> Self {
         let log = Self(Arc::default());
-        let queue = Arc::clone(&log.0);
+        let queue = log.queue();
         let hook = move |is_error, line: &str| {
-            let mut lines = lock(&queue.0);
+            let mut lines = lock(&queue.lines);
             if lines.len() < LOG_LINES_MAX {
                 lines.push((is_error, line.to_owned()));
-                queue.1.notify_one();
+                queue.has_grown.notify_one();
             }
         };
         plimsoll_bindings::set_hook(0, Some(Box::new(hook)));
@@ -35,10 +58,10 @@ impl Log {
     /// Waits without the GIL until there is something to take.
     fn wait(&self, py: Python<'_>) {
         protect_thread();
-        py.detach(|| drop(self.0.1.wait_while(lock(&self.0.0), |lines| lines.is_empty())));
+        py.detach(|| self.0.wait());
     }
 
     fn take(&self) -> Lines {
-        std::mem::take(&mut lock(&self.0.0))
+        self.0.take()
     }
 }

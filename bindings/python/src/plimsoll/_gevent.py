@@ -12,7 +12,7 @@ from gevent._hub_local import get_hub_if_exists
 from gevent.event import Event
 
 from . import _native
-from ._threads import start_thread
+from ._threads import is_uwsgi_master, start_thread
 
 _T = TypeVar("_T")
 _tickets = itertools.count()
@@ -35,7 +35,7 @@ def _inbox_of(process: int) -> _native.Inbox:
 
 def wait(call: "_native.Call[_T]") -> _T:
     hub = get_hub_if_exists()
-    if hub is None or getcurrent() is hub:
+    if hub is None or getcurrent() is hub or is_uwsgi_master():
         return call.block()
     ticket, woken = next(_tickets), Event()
     _waiting[ticket] = partial(hub.loop.run_callback_threadsafe, woken.set)

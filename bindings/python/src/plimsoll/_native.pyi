@@ -8,7 +8,7 @@ from ._types import Change, Entry, Info, Page, Step
 
 __all__ = [
     "IGNORED_CONFIG", "Call", "Config", "Engine", "Explorer", "Inbox", "Lock", "Log", "Store", "Update", "Watch", "begin_exit",
-    "intercept",
+    "intercept", "prepare_uwsgi_master",
 ]  # fmt: skip
 
 _T = TypeVar("_T")
@@ -131,3 +131,4 @@ class Explorer:
 
 def intercept(functions: list[tuple[object, str, Callable[..., object]]]) -> None: ...
 def begin_exit() -> None: ...
+def prepare_uwsgi_master(log: Log) -> None: ...

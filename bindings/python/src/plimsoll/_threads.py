@@ -21,6 +21,18 @@ def _unpatched(name: str) -> Any:
     return monkey.get_original("_thread", name) if monkey else getattr(_thread, name)
 
 
+def is_uwsgi_master() -> bool:
+    """Returns True in the process that loads an application for uWSGI's workers. It must have no thread of Python.
+
+    uWSGI forks without Python's hooks. A worker would wait for ever for a thread that held or wanted the GIL at that moment.
+    """
+    uwsgi = sys.modules.get("uwsgi")
+    # Outside of uWSGI, a program may have a module of this name for its settings.
+    if not uwsgi or not hasattr(uwsgi, "worker_id"):
+        return False
+    return bool(uwsgi.worker_id() == 0 and uwsgi.mule_id() == 0)
+
+
 def start_thread(step: Callable[[], object]) -> None:
     """Repeats a step for ever, on a thread of the system. That of gevent would block all greenlets in native code."""
 
@@ -36,6 +48,9 @@ def start_log() -> None:
     if _starters.setdefault(os.getpid(), caller := object()) is not caller:
         return
     log, _ = _logs[os.getpid()] = _native.Log(), _unpatched("allocate_lock")()
+    if is_uwsgi_master():
+        _native.prepare_uwsgi_master(log)
+        return
 
     def step() -> None:
         log.wait()

@@ -22,7 +22,7 @@ from . import _native
 from ._arguments import Pairs, Path, Seconds, Source, cluster_source, config_source, key_list, pair_list, source
 from ._errors import Error
 from ._process import BaseLock, BaseWatch, ProcessEngine, ProcessStore
-from ._threads import start_thread
+from ._threads import is_uwsgi_master, start_thread
 from ._types import Change, Check, Delete, Entry, Info, Page, Put, steps
 
 __all__ = ["Engine", "Lock", "Store", "Watch", "connect", "open", "open_folder"]
@@ -64,6 +64,8 @@ _reopening: weakref.WeakValueDictionary[object, asyncio.Lock] = weakref.WeakValu
 
 
 async def _in_thread(function: Callable[[], _T]) -> _T:
+    if is_uwsgi_master():
+        return function()
     loop = asyncio.get_running_loop()
     try:
         result = loop.run_in_executor(None, contextvars.copy_context().run, function)
@@ -73,7 +75,11 @@ async def _in_thread(function: Callable[[], _T]) -> _T:
 
 
 async def _finish(call: _native.Call[_T]) -> _T:
-    waker = _wakers.get(os.getpid()) or _wakers.setdefault(os.getpid(), _Waker())
+    waker = _wakers.get(os.getpid())
+    if not waker:
+        if is_uwsgi_master():
+            return await _poll(call)
+        waker = _wakers.setdefault(os.getpid(), _Waker())
     ticket = next(_tickets)
     try:
         while True:
@@ -83,6 +89,17 @@ async def _finish(call: _native.Call[_T]) -> _T:
             await woken
     finally:
         waker.waiting.pop(ticket, None)
+        call.cancel()
+
+
+async def _poll(call: _native.Call[_T]) -> _T:
+    """Waits for a call in a process that may have no waker."""
+    unread = _native.Inbox()
+    try:
+        while not (done := call.poll(unread, 0)):
+            await asyncio.sleep(0.001)
+        return done[0]
+    finally:
         call.cancel()
 
 

@@ -1,0 +1,60 @@
+"""The master of uWSGI, imitated by its module. `frameworks/test_servers.py` has the real server."""
+
+import subprocess
+import sys
+import textwrap
+
+import pytest
+from conftest import PATIENCE, python
+
+MASTER = """
+import os, sys, time, types
+sys.modules["uwsgi"] = types.SimpleNamespace(worker_id=lambda: 0, mule_id=lambda: 0)
+import plimsoll
+"""
+CALLS = {
+    "blocking": "plimsoll.open_folder('data').store('s').increment('n')",
+    "gevent": "import gevent; gevent.spawn(plimsoll.open_folder('data').store('s').increment, 'n').get()",
+    "asyncio": """
+        import asyncio, plimsoll.aio
+        async def count():
+            await (await (await plimsoll.aio.open_folder("data")).store("s")).increment("n")
+        asyncio.new_event_loop().run_until_complete(count())
+    """,
+}
+
+
+def errors_of(code: str) -> str:
+    program = [sys.executable, "-c", MASTER + textwrap.dedent(code)]
+    return subprocess.run(program, capture_output=True, text=True, check=True, timeout=PATIENCE).stderr
+
+
+@pytest.mark.parametrize("api", CALLS)
+def test_master_gets_no_thread_of_python(api: str) -> None:
+    count = "print(plimsoll.open_folder('data').store('s').get('n'), len(sys._current_frames()))"
+    assert python(MASTER, CALLS[api], count) == "1 1\n"
+
+
+def test_warning_of_the_master_goes_to_standard_error_before_its_exit() -> None:
+    code = """
+        cache = plimsoll.open().store("app:cache")
+        cache["k"] = 1
+        try:
+            cache.lock("k", wait=2)
+        except plimsoll.AlreadyExists:
+            os._exit(0)
+    """
+    assert errors_of(code).startswith("warning: plimsoll::call:")
+
+
+def test_reload_of_a_master_with_the_node_prints_nothing_and_loses_nothing() -> None:
+    code = """
+        store = plimsoll.open_folder("data").store("s")
+        store.increment("n")
+        # These descriptors include the engine's event queue. A debug build would abort if it found a data file closed.
+        os.closerange(3, 7)
+        time.sleep(1.5)
+        os._exit(0)
+    """
+    assert errors_of(code) == ""
+    assert python("import plimsoll; print(plimsoll.open_folder('data').store('s').increment('n'))") == "2\n"
