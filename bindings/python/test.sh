@@ -10,7 +10,8 @@ cache=../../.ci/cache
 pip=(-m pip install --quiet --disable-pip-version-check --root-user-action ignore --target {})
 pytest=pytest==9.2.0
 tools=$($cache install python-tools -- python3 "${pip[@]}" \
-    freezegun==1.5.5 gevent==26.9.0 gunicorn==27.0.1 mypy==2.5.0 "$pytest" ruff==0.17.8 time-machine==3.6.0)
+    django==5.2.20 freezegun==1.5.5 gevent==26.9.0 gunicorn==27.0.1 limits==5.8.0 mypy==2.5.0 "$pytest" ruff==0.17.8 \
+    time-machine==3.6.0)
 
 # All clones share the tools, but each has its own environment for the package.
 venv=$target/python

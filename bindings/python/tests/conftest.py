@@ -1,6 +1,8 @@
+import json
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 import textwrap
@@ -46,6 +48,34 @@ def running(*command: str | Path, **options: Any) -> Iterator["subprocess.Popen[
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[tuple[str, "subprocess.Popen[str]"]]:
+    """Runs a cluster of one node. Returns its URI for the adapters, and the node."""
+    secret = tmp_path / "secret"
+    secret.touch(0o600)
+    secret.write_text(os.urandom(32).hex())
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    settings = {
+        "enabled": True,
+        "name": "only",
+        "secret_file": "secret",
+        "membership": {"bind_addr": "127.0.0.1", "bind_port": port},
+        "raft": {"data_dir": "node", "bootstrap_expect": 1},
+    }
+    config = tmp_path / "node.yaml"
+    config.write_text(json.dumps({"version": "1.0", "namespace": "app", "entries": [], "cluster": settings}))
+    with running(os.environ["PLIMSOLL"], "node", "--config", config, stderr=subprocess.DEVNULL) as node:
+
+        def has_a_leader() -> bool:
+            with suppress(plimsoll.Error), plimsoll.connect(f"127.0.0.1:{port}", secret_file=secret) as client:
+                return not client.store("any").has("key")
+            return False
+
+        wait_until(has_a_leader)
+        yield f"plimsoll://127.0.0.1:{port}?secret_file={secret}", node
 
 
 def run(*command: str | Path) -> str:

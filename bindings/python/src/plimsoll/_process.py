@@ -24,8 +24,8 @@ from ._threads import flush_log, own_threads, start_log
 
 _engines: "weakref.WeakValueDictionary[int, ProcessEngine]" = weakref.WeakValueDictionary()
 _locks: "weakref.WeakValueDictionary[int, BaseLock]" = weakref.WeakValueDictionary()
-# These stay open, so that the worker of a pool opens its engine once, and not for each task.
-_unpickled: "dict[Source, ProcessEngine]" = {}
+# These stay open, so that a worker opens its engine once, and not for each task or request.
+_kept: "dict[Source, ProcessEngine]" = {}
 # Engines whose finalizer has not run. `weakref` runs none after its own exit handler.
 _unfinalized: "set[_native.Engine]" = set()
 # Engines that close in the background, each with its process.
@@ -52,7 +52,7 @@ class ProcessEngine:
         _engines[id(self)] = self
 
     def __reduce__(self) -> tuple[object, ...]:
-        return _unpickle_engine, (self._source,)
+        return kept_engine, (self._source,)
 
     def opened(self) -> "ProcessEngine":
         if not stand_in:
@@ -94,11 +94,16 @@ class ProcessEngine:
         return self._native.close() if self._native else None
 
 
-def _unpickle_engine(source: Source) -> ProcessEngine:
-    """Opens nothing yet: a pool hangs if a worker can't unpickle its task."""
-    if source not in _unpickled or _unpickled[source]._is_closed:
-        _unpickled[source] = ProcessEngine(source)
-    return _unpickled[source]
+def kept_engine(source: Source) -> ProcessEngine:
+    """Returns the engine that all callers share. It opens nothing yet: a pool hangs if a worker can't unpickle its task."""
+    engine = _kept.setdefault(source, ProcessEngine(source))
+    if engine._is_closed:
+        engine = _kept[source] = ProcessEngine(source)
+    return engine
+
+
+# The pickles of release 0.1.2 and earlier have this name.
+_unpickle_engine = kept_engine
 
 
 class ProcessStore:
