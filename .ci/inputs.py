@@ -141,6 +141,9 @@ DEEP = {
     "power": in_deep("power", "build_tests", *ENGINE, *INSTALL, ".ci/power", "tests/node/power", "tests/surfaces/cli_fuzz"),
     "outages": in_deep("outages", "build_release", *ENGINE, "examples/stores", "!examples/stores/*.md"),
     "move": in_deep("move", "build_release", *ENGINE, ".ci/move"),
+    "frameworks": in_deep(
+        "frameworks", "build_bindings", *ENGINE, "bindings/Cargo.*", "bindings/core", "bindings/python", "!*.md"
+    ),
     "api": in_deep("api", "true", *ENGINE, "bugs", "sim", "models", "!models/proof", ".ci/public-api", "!*.md"),
     "package": in_deep(
         "package",
