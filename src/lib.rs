@@ -46,9 +46,10 @@
 //!
 //! # The core for other runtimes
 //!
-//! The core decides everything and does no IO. It takes time and messages as arguments, and returns
-//! what to send and store, so any runtime or simulator can drive it. `examples/raft_loop.rs` drives
-//! three Raft nodes with a loop of its own.
+//! The core decides what is committed, stored and answered, and does no IO. It takes time and
+//! messages as arguments, and returns what to send and store, so any runtime or simulator can drive
+//! it. Connections, readiness and the retries of clients are left to that runtime.
+//! `examples/raft_loop.rs` drives three Raft nodes with a loop of its own.
 //!
 //! | part | module | feature |
 //! |---|---|---|

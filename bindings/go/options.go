@@ -67,7 +67,7 @@ func Wait(wait time.Duration) Option {
 	}}
 }
 
-// ClockBound tells a lock the cluster's raft.clock_bound, for a client whose configuration lacks it.
+// ClockBound sets the clock error that a lock allows for. The default is the cluster's raft.clock_bound, and 0 in an SQL store.
 func ClockBound(bound time.Duration) Option {
 	return Option{func(_ *call, o *C.plimsoll_options_t) { o.clock_bound = C.double(bound.Seconds()) }}
 }

@@ -192,7 +192,7 @@ export interface LockOptions {
   ttl?: number | undefined;
   /** Seconds to wait for the lock; 0 means one attempt. By default there is no limit. */
   wait?: number | undefined;
-  /** The cluster's `raft.clock_bound` in seconds, for a client whose configuration lacks it. */
+  /** The clock error to allow for, in seconds. By default, it is the cluster's `raft.clock_bound`, and 0 in an SQL store. */
   clockBound?: number | undefined;
   /** Keeps the lock taken until it expires if this process crashes, because its children may work on. */
   keepAfterCrash?: boolean | undefined;

@@ -75,7 +75,7 @@ async fn lock_passes_to_the_waiter_with_a_greater_token_and_reports_a_removal() 
 async fn lock_rejects_other_stores_and_bad_arguments() {
     for kind in [Kind::Sqlite, Kind::Crdt] {
         let error = Fixture::open(kind, 0).await.acquire().lock("k", options()).await.unwrap_err();
-        assert!(error.message().contains("has no locks; use store.memory or"), "{error}");
+        assert!(error.message().contains("has no locks; use store.kv.raft"), "{error}");
     }
     let (_, jobs) = Faulty::open();
     let shortest = Duration::from_millis(LOCK_TTL_MS_MIN);

@@ -225,7 +225,8 @@ typedef struct plimsoll_options_t {
     const char *after;
     // Maximum number of entries in a page: 100 by default, and at most 1000.
     size_t limit;
-    // The cluster's `raft.clock_bound` in seconds, for a client whose configuration lacks it.
+    // The clock error to allow for, in seconds. By default, it is the cluster's
+    // `raft.clock_bound`, and 0 in an SQL store.
     double clock_bound;
     // Whether a lock stays taken until it expires if this process crashes, because its children may work on.
     bool keep_after_crash;

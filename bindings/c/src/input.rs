@@ -99,7 +99,8 @@ pub struct plimsoll_options_t {
     pub after: Text,
     /// Maximum number of entries in a page: 100 by default, and at most 1000.
     pub limit: usize,
-    /// The cluster's `raft.clock_bound` in seconds, for a client whose configuration lacks it.
+    /// The clock error to allow for, in seconds. By default, it is the cluster's
+    /// `raft.clock_bound`, and 0 in an SQL store.
     pub clock_bound: f64,
     /// Whether a lock stays taken until it expires if this process crashes, because its children may work on.
     pub keep_after_crash: bool,

@@ -557,8 +557,11 @@ impl StoreHandle {
         }
         let needs_versions = self.backend() == Backend::Sql && feature != "watches";
         let option = if needs_versions { ", or set version_column_name" } else { "" };
+        // The lock of a memory store excludes no other process, and `plimsoll lock` refuses it.
+        let kinds =
+            if feature == "locks" { "store.kv.raft" } else { "store.memory or store.kv.raft" };
         Err(Error::invalid(format!(
-            "{} is a {} store, which has no {feature}; use store.memory or store.kv.raft \
+            "{} is a {} store, which has no {feature}; use {kinds} \
              (such as the built-in app:deployments){option}",
             self.shared.info.id, self.shared.info.backend
         )))

@@ -218,7 +218,7 @@ class Store:
         """Waits until the key is free, and holds it as a lock that renews itself.
 
         The lock counts as held for `ttl` (default: 30) after each renewal. After `wait` (default: no limit), the call
-        raises AlreadyExists. A client needs `clock_bound` only if its node is too old to report that of the cluster.
+        raises AlreadyExists. `clock_bound` is the clock error to allow for: by default the cluster's, and 0 in an SQL store.
 
         In a folder, the lock is free once this process has ended. Pass `keep_after_crash` if its children may work on.
         """
