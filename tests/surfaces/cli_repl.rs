@@ -202,3 +202,22 @@ fn statement_continues_on_a_line_that_starts_with_an_operator() {
     let ran = run(input);
     assert_eq!((ran.code, &*ran.stdout, &*ran.stderr), (0, "\"aab\"\n5\n", ""));
 }
+
+#[test]
+fn help_shows_lines_that_work() {
+    let help = run("help\n").stdout;
+    for request in ["help()", "HELP;", ".help", "?"] {
+        assert_eq!(run(&format!("{request}\n")).stdout, help, "{request}");
+    }
+
+    let examples: Vec<_> = help.lines().filter(|line| line.starts_with("  ")).collect();
+    let ran = run(&examples.join("\n"));
+    assert_eq!((ran.code, &*ran.stderr), (0, ""));
+    assert!(ran.stdout.contains("{name = \"Alice\"}"), "{}", ran.stdout);
+    assert!(!ran.stdout.contains("nil"), "{}", ran.stdout);
+}
+
+#[test]
+fn variable_named_help_is_no_command() {
+    assert_eq!(run("help = 1\nhelp\nlocal help = 2\nhelp\n").stdout, "1\n2\n");
+}

@@ -123,6 +123,17 @@ fn home() -> (TempDir, std::path::PathBuf) {
 }
 
 #[test]
+fn greeting_shows_a_line_that_works() {
+    let (_folder, home) = home();
+    let mut terminal = Terminal::start_unread(&home);
+    terminal.expect("Try: ");
+    let line = terminal.expect("\r\n");
+    terminal.expect("> ");
+    terminal.ask(&line, "has_more = false");
+    terminal.ask("help", "cache:increment");
+}
+
+#[test]
 fn multiline_chunk_is_recalled_in_the_next_session() {
     let (_folder, home) = home();
     let mut terminal = Terminal::start(&home);

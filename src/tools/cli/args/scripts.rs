@@ -89,7 +89,7 @@ Examples:
   plimsoll repl --config plimsoll.yaml --actor ann
   echo 'store.get(\"app:records\"):list()' | plimsoll repl
 
-Globals: store, errors, json, time, KV; _ is the last value.
+Globals: store, errors, json, time, KV; _ is the last value. Type help for examples.
 Tab completes, Ctrl-C stops running code, exit or Ctrl-D ends the session.
 Without a terminal, chunks are read from standard input, errors go to
 standard error, and the exit code is 1 if a chunk failed.";

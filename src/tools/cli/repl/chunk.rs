@@ -4,6 +4,7 @@
 //! session shows its values. Source that compiles unchanged consists of statements. If Lua reports an
 //! unexpected end of the source, the chunk needs more lines.
 
+use super::help;
 use super::variables::possible_locals;
 use crate::api::lua::mlua::chunk::ChunkMode;
 use crate::api::lua::mlua::{Error, Function, Lua, Table};
@@ -20,6 +21,8 @@ pub enum Chunk {
     Incomplete(String),
     /// An invalid chunk, with Lua's message.
     Invalid(String),
+    /// A request for help, in place of Lua.
+    Help,
 }
 
 /// Parses a chunk.
@@ -27,6 +30,10 @@ pub enum Chunk {
 /// The source must include the newline of each line. Lua then reports an error for a quoted string without an
 /// end, instead of waiting for more lines.
 pub fn parse(lua: &Lua, variables: &Table, source: &[u8]) -> Chunk {
+    if help::is_requested(variables, source) {
+        return Chunk::Help;
+    }
+
     // Try the source as an expression. Like the `lua` command, accept a leading `=`.
     let expression = source.strip_prefix(b"=").unwrap_or(source);
     let expression_error = match compile(lua, variables, [b"return ", expression].concat()) {

@@ -5,8 +5,8 @@
 //! standard error (`report`). Its locals stay available to later chunks (`variables`), so the user can paste
 //! or pipe a block of a script.
 //!
-//! On a terminal, the session has prompts, a history and completion (`editor`). Ctrl-C stops the running
-//! chunk (`stop`) or discards the typed text. Ctrl-D or `exit` ends the session (`leave`).
+//! On a terminal, the session has a greeting (`help`), prompts, a history and completion (`editor`). Ctrl-C
+//! stops the running chunk (`stop`) or discards the typed text. Ctrl-D or `exit` ends the session (`leave`).
 //!
 //! If standard input or standard output is not a terminal, the session reads chunks from standard input
 //! without these features. After a failed chunk it continues with the next one, and ends with exit code 1.
@@ -14,6 +14,7 @@
 mod chunk;
 mod complete;
 mod editor;
+mod help;
 mod leave;
 mod literal;
 mod report;
@@ -42,9 +43,10 @@ pub async fn repl(args: ReplArgs) -> Exit {
         Ok(engine) => engine,
         Err(error) => return error.into(),
     };
+    let is_folder = args.config.folder.data_folder.is_some();
     let exit = match namespaces(&engine) {
         Ok(namespaces) => {
-            let exit = run_session(&engine, &namespaces).await;
+            let exit = run_session(&engine, &namespaces, is_folder).await;
             namespaces.close().await;
             exit
         }
@@ -54,7 +56,11 @@ pub async fn repl(args: ReplArgs) -> Exit {
     exit.unwrap_or_else(Exit::from)
 }
 
-async fn run_session(engine: &Plimsoll, namespaces: &Namespaces) -> Result<Exit, Error> {
+async fn run_session(
+    engine: &Plimsoll,
+    namespaces: &Namespaces,
+    is_folder: bool,
+) -> Result<Exit, Error> {
     let repl = Repl::open(engine, namespaces).map_err(lua_failed)?;
     if !stdin().is_terminal() || !stdout::is_terminal() {
         return Ok(run_without_terminal(&repl).await);
@@ -62,7 +68,7 @@ async fn run_session(engine: &Plimsoll, namespaces: &Namespaces) -> Result<Exit,
     let completer = repl.completer(engine).map_err(lua_failed)?;
     repl.listen_to_ctrl_c().map_err(|error| no_terminal(&error))?;
     let editor = LineEditor::open(completer).map_err(|error| no_terminal(&error))?;
-    greet(engine);
+    help::greet(engine, is_folder);
     run_on_terminal(&repl, editor).await;
     repl.finish().await;
     // On a terminal, the user sees which output is missing, so a failed write is no error of the session.
@@ -76,16 +82,6 @@ fn lua_failed(error: crate::api::lua::mlua::Error) -> Error {
 
 fn no_terminal(error: &dyn std::error::Error) -> Error {
     Error::unavailable(format!("the terminal can't be used: {error}"))
-}
-
-fn greet(engine: &Plimsoll) {
-    let ids: Vec<_> = engine.store_ids().collect();
-    let stores = if ids.is_empty() { "none".to_owned() } else { ids.join(", ") };
-    let version = env!("CARGO_PKG_VERSION");
-    output::line(&format!(
-        "Plimsoll {version}, Lua 5.4. Tab completes, Ctrl-C stops, exit or Ctrl-D leaves."
-    ));
-    output::line(&format!("Stores: {stores}"));
 }
 
 /// Runs the chunks that the user types or pastes.
@@ -177,8 +173,11 @@ impl PendingLines {
         let starts_with_operator = text.first().is_some_and(|byte| b".:,+*/%^&|<>=".contains(byte))
             || text.starts_with(b"and ")
             || text.starts_with(b"or ");
-        // A `::label::`, and an exit command such as `:q`, only look like operators.
+        // A `::label::`, and commands such as `:q` and `.help`, only look like operators.
         if !starts_with_operator || text.starts_with(b"::") || repl.is_leave_requested(next_line) {
+            return false;
+        }
+        if matches!(parse(repl, next_line), Chunk::Help) {
             return false;
         }
         let combined = [&self.source, next_line].concat();
@@ -247,6 +246,10 @@ fn parse(repl: &Repl, source: &[u8]) -> Chunk {
 async fn run(repl: &Repl, chunk: Chunk) -> bool {
     match chunk {
         Chunk::Complete(function, names) => repl.run(function, &names).await,
+        Chunk::Help => {
+            help::TEXT.lines().for_each(output::line);
+            true
+        }
         Chunk::Incomplete(message) | Chunk::Invalid(message) => {
             output::script_error(&message);
             false
