@@ -1,7 +1,8 @@
 //! All limits of the engine.
 //!
-//! `docs/limits.md` lists them, and `tests/docs/limits.rs` compares both. A request that exceeds a
-//! limit fails, and `details.limit` of the error is the limit.
+//! `docs/limits.md` lists those that users can meet, and `tests/docs/limits.rs` compares both. A
+//! request that exceeds a limit fails, and `details.limit` of the error is the limit. The other
+//! limits bound messages, queues and files, and usually only delay work.
 //!
 //! The state machine depends on some of these constants, so all nodes of a cluster must have the same.
 //! Limits that a configuration sets, such as `max_size`, apply before a command enters the log.
