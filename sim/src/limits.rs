@@ -1,12 +1,34 @@
 //! Limits and timeouts of the engine that runs must cross, and the small values that runs give them.
 //!
 //! A bug behind a limit stays hidden until some run reaches that limit. The engine counts each
-//! crossing, and `--coverage` fails if a limit of this file was never crossed. `docs/simulation.md`
-//! names the tests of the other limits.
+//! crossing, and `--coverage` fails if a limit of this file was never crossed.
 //!
 //! A run lowers about half of the limits, because a small limit can keep the run from reaching
 //! another one. The choice depends only on the plan and on the name of the limit, so a recorded
 //! schedule keeps its limits when this file gets new ones.
+//!
+//! The other limits have ordinary tests:
+//! - keys, values, times to live, pages and transactions: `tests/docs/limits.rs`
+//! - `REVISION_MAX`: `src/core/kv/snapshot/tests.rs`
+//! - `RESTORED_TOKEN_MAX`, `CLOCK_LAG_MS_MAX`, `RAFT_FOUNDERS_MAX`:
+//!   `tests/node/operations/cases.py`
+//! - `RAFT_MEMBERS_MAX`: `tests/raft/node.rs`
+//! - `NODE_NAME_BYTES_MAX`: `tests/config/cluster.rs`
+//! - the age of a clock reading: `src/core/raft/clock.rs`
+//! - the silence of a founder: `src/core/raft/bootstrap/tests.rs`
+//! - `IDENTITY_BYTES_MAX`: `tests/engine/storage_contract.rs`
+//! - `GOSSIP_PEERS_MAX`, `GOSSIP_PACKET_BYTES_MAX`, `FORGET_AFTER`:
+//!   `src/core/gossip/failure_detector.rs`
+//! - `GOSSIP_ADDRESS_BYTES_MAX`, `GOSSIP_METADATA_BYTES_MAX`: `src/network/node/metadata.rs`
+//! - `CRDT_CLAIMS_MAX`: `src/network/node/replica_driver/durability/tests.rs`
+//! - `FRAME_BYTES_MAX`, `GREETING_TEXT_BYTES_MAX`: `tests/node/transport.rs`
+//! - a peer that reads nothing, which needs a full socket: `src/network/node/links.rs`
+//! - `STALL_TIMEOUT`, which also needs a full socket: `tests/node/client_attacks.rs`
+//! - `GOODBYE_TIMEOUT`, `READY_TIMEOUT`: `src/network/node/local_server.rs`
+//! - `CLIENT_TIMEOUT_MS_MAX`: `tests/node/client.rs`
+//! - `LOCK_RELEASE_MS_MAX`: `tests/stores/locks.rs`
+//!
+//! `BATCH_BYTES_MAX` is only asserted, because smaller limits keep a batch below it.
 
 use plimsoll::limits::simulated::ByLimit;
 use xxhash_rust::xxh3::xxh3_64;

@@ -1,4 +1,9 @@
 //! Promises to a program that embeds the engine. Checked in the folder `programs`.
+//!
+//! The checks tolerate the exceptions that the manual states, such as late expiry after a wrong
+//! clock. They also allow a read to find an expired entry while a disk hangs. Until a cluster has
+//! applied its first exact deadline, they allow an update to postpone a deadline, or to shorten it
+//! by up to 1.5 s.
 
 use super::Promise;
 
