@@ -1,4 +1,4 @@
-//! Everything that decides. The core does no IO, reads no clock and draws no random number.
+//! The protocols and the state machine. They do no IO, read no clock and draw no random number.
 //!
 //! Time and messages come in as arguments, and what to send and store goes out as results. So the
 //! simulators and the models run this very code, and a seed repeats a run.
