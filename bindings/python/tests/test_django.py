@@ -34,7 +34,7 @@ def backend(request: pytest.FixtureRequest, tmp_path: Path) -> PlimsollCache:
     if request.param == "configuration":
         write_config({"name": "pages", "kind": "store.memory"})
         return PlimsollCache("plimsoll:app.yaml?store=app:pages", {})
-    return PlimsollCache(tmp_path / "${env:cache} ä", {})
+    return PlimsollCache(tmp_path / "new" / "${env:cache} ä", {})
 
 
 def test_processes_add_once_and_lose_no_increment() -> None:
@@ -113,6 +113,17 @@ def test_folder_has_an_sqlite_store_that_removes_expired_rows() -> None:
     with closing(sqlite3.connect("cache/django-cache.db")) as database:
         wait_until(lambda: database.execute("SELECT count(*) FROM cache").fetchall() == [(1,)])
     assert not cache._store.info().durable
+
+
+def test_outage_ends_an_increment_within_seconds(cluster: Any) -> None:
+    uri, node = cluster
+    cache = PlimsollCache(uri, {})
+    cache.set("n", 0)
+    node.kill()
+    start = time.monotonic()
+    with pytest.raises(plimsoll.Error):
+        cache.incr("n")
+    assert time.monotonic() - start < 15
 
 
 def test_backends_of_one_location_share_an_engine() -> None:

@@ -1,14 +1,16 @@
 """The storages for `limits`. `frameworks/run.sh` adds the tests of `limits` itself, and real web servers."""
 
 import asyncio
+import json
 import os
 import random
 import signal
+import sqlite3
 import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -178,6 +180,20 @@ def test_outage_ends_each_call_within_seconds(outage: signal.Signals, cluster: A
         assert not is_healthy.result()
 
 
+def test_check_fails_while_the_store_only_reads() -> None:
+    database = {"name": "database", "kind": "db.sql.sqlite", "file": "app.db", "busy_timeout": "100ms"}
+    table = {"database": "app:database", "table_name": "hits", "version_column_name": "version", "create_table": True}
+    entries = [database, {"name": "hits", "kind": "store.sql", **table}]
+    Path("app.yaml").write_text(json.dumps({"version": "1.0", "namespace": "app", "entries": entries}))
+    storage = plimsoll.limits.PlimsollStorage("plimsoll:app.yaml?store=app:hits")
+    storage.incr("k", 1000)
+    with closing(sqlite3.connect("app.db", timeout=60)) as other_program:
+        other_program.execute("BEGIN IMMEDIATE")
+        assert storage.get("k") == 1
+        assert not storage.check()
+    assert storage.check()
+
+
 def test_wait_for_other_hits_is_no_outage(uri: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def slow_clock() -> float:
         time.sleep(0.02)
@@ -188,7 +204,7 @@ def test_wait_for_other_hits_is_no_outage(uri: str, monkeypatch: pytest.MonkeyPa
     assert limiter.hit(limit, "starts the node")
     # The hits take turns, so the last one waits for more than twice the time of the retries.
     monkeypatch.setattr(plimsoll._rate_limits, "time", SimpleNamespace(time=slow_clock, monotonic=time.monotonic))
-    monkeypatch.setattr(plimsoll._rate_limits, "_RETRY_SECONDS", 2)
+    monkeypatch.setattr(plimsoll._rate_limits, "RETRY_SECONDS", 2)
     with ThreadPoolExecutor(220) as pool:
         assert sum(pool.map(limiter.hit, [limit] * 220)) == 100
 

@@ -11,8 +11,8 @@ from ._arguments import Source, cluster_source, config_source, source
 from ._errors import Invalid
 from ._process import ProcessStore, kept_engine
 
-# How long an adapter competes for a busy key. gunicorn kills a worker after 30 s.
-CONTENTION_SECONDS = 20
+# During an outage, a write starts no attempt after this time. gunicorn kills a worker whose request takes 30 s.
+RETRY_SECONDS = 4
 # A key of this size fits every store, also an SQL table with `VARCHAR(255)`.
 _KEY_BYTES_MAX = 250
 # `urllib` rejects a list of several IPv6 addresses.

@@ -18,14 +18,14 @@ from typing import Any, TypedDict
 
 from . import aio
 from ._errors import Error, Timeout
-from ._location import CONTENTION_SECONDS, stored_key
+from ._location import RETRY_SECONDS, stored_key
 
 _PREFIX = "limits/"
 _FIXED = f"{_PREFIX}fixed"
 _SLIDING = f"{_PREFIX}sliding"
 _MOVING = f"{_PREFIX}moving"
-# During an outage, a write starts no attempt after this time.
-_RETRY_SECONDS = 4
+# How long a hit waits for other hits of its key.
+_CONTENTION_SECONDS = 20
 _CHUNK_HITS = 32
 _MICROSECONDS = 1_000_000
 
@@ -63,8 +63,9 @@ class RateLimits:
         self._last_read = -math.inf
 
     async def check(self) -> bool:
+        # A store can answer reads while its writes fail. Flask-Limiter would then leave its fallback, and retry for ever.
         try:
-            await self._store.has(_PREFIX)
+            await self._store.set(f"{_PREFIX}check", True, ttl=0.001)
         except Error:
             return False
         return True
@@ -83,7 +84,7 @@ class RateLimits:
         await self._store.delete_many(stored_key(strategy, key) for strategy in (_FIXED, _SLIDING, _MOVING))
 
     async def incr(self, key: str, expiry: int, amount: int) -> int:
-        return await self._store.increment(stored_key(_FIXED, key), amount, initial_ttl=expiry, timeout=_RETRY_SECONDS)
+        return await self._store.increment(stored_key(_FIXED, key), amount, initial_ttl=expiry, timeout=RETRY_SECONDS)
 
     async def get(self, key: str) -> int:
         return int(await self._store.get(stored_key(_FIXED, key), 0))
@@ -149,10 +150,10 @@ class RateLimits:
             self._last_read = time.monotonic()
             return add(stored)
 
-        deadline = time.monotonic() + CONTENTION_SECONDS
+        deadline = time.monotonic() + _CONTENTION_SECONDS
         while True:
             try:
-                await self._store.update(key, note_read_and_add, ttl=ttl, timeout=_RETRY_SECONDS)
+                await self._store.update(key, note_read_and_add, ttl=ttl, timeout=RETRY_SECONDS)
                 return True
             except _Refused:
                 return False
@@ -160,8 +161,8 @@ class RateLimits:
                 # While the store answers, the update has only waited for other hits. A flood must not look like an outage,
                 # during which many applications admit everyone.
                 now = time.monotonic()
-                is_answering = now - self._last_read < _RETRY_SECONDS / 2
-                if error.outcome != "none" or not is_answering or now + _RETRY_SECONDS > deadline:
+                is_answering = now - self._last_read < RETRY_SECONDS / 2
+                if error.outcome != "none" or not is_answering or now + RETRY_SECONDS > deadline:
                     raise
 
     async def _count_since(self, window: _MovingWindow, horizon: int) -> tuple[int, int] | None:

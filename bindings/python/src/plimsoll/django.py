@@ -11,6 +11,7 @@ import logging
 import os
 import pickle
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import Any
 
 from asgiref.sync import sync_to_async
@@ -20,7 +21,7 @@ from django.core.exceptions import ImproperlyConfigured
 from ._arguments import Path
 from ._blocking import Store
 from ._errors import AlreadyExists, Invalid, NotFound
-from ._location import CONTENTION_SECONDS, Location, kept_store, parse_uri, stored_key
+from ._location import RETRY_SECONDS, Location, kept_store, parse_uri, stored_key
 
 __all__ = ["PlimsollCache"]
 
@@ -54,8 +55,12 @@ def _open(setting: Path) -> Store:
     source = location.source()
     if location.store or location.addresses:
         return Store(kept_store(source, location.store or "cache"))
+    folder = os.path.abspath(location.path)
+    # An SQL store makes only the last folder of its path. If this fails, opening the store names the problem.
+    with suppress(OSError):
+        os.makedirs(os.path.dirname(folder), exist_ok=True)
     # The folder is the base of the configuration's paths. Within its text, `${…}` in a name would be replaced.
-    return Store(kept_store(("text", _FOLDER_CONFIG, "", os.path.abspath(location.path)), "django:cache"))
+    return Store(kept_store(("text", _FOLDER_CONFIG, "", folder), "django:cache"))
 
 
 def _encode(value: Any) -> int | bytes | None:
@@ -149,7 +154,7 @@ class PlimsollCache(BaseCache):  # type: ignore[misc]
         if ttl is None:
             return self._store.delete(name)
         try:
-            self._store.update(name, keep, ttl=ttl, timeout=CONTENTION_SECONDS)
+            self._store.update(name, keep, ttl=ttl, timeout=RETRY_SECONDS)
         except _Absent:
             return False
         return True
@@ -164,7 +169,7 @@ class PlimsollCache(BaseCache):  # type: ignore[misc]
             return total
 
         # `increment` would create an absent key, and without a deadline.
-        return _decode(self._store.update(self._key(key, version), add, timeout=CONTENTION_SECONDS))
+        return _decode(self._store.update(self._key(key, version), add, timeout=RETRY_SECONDS))
 
     async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         # Django's own method reads and then sets, which loses concurrent increments and the deadline.
