@@ -1,51 +1,33 @@
-//! Runs every Lua example in `docs/*.md` and the README on every kind of store. Each must print
-//! what its comments `-->` say.
+//! Runs the Lua examples in `docs/*.md` and the README. Each must print what its comments `-->` say.
 //!
-//! An example has the globals `store`, `errors`, `json`, `time` and `cache` (the store
-//! `app:cache`). These lines before an example change how it runs:
-//! - `<!-- kinds: memory -->` names the kinds of store on which it runs.
-//! - `<!-- actor: ann -->` runs it as this actor, with the last configuration on the page.
+//! Every example runs as a reader would run it: with `plimsoll run`, in an empty folder, and with the
+//! built-in stores. After the line `<!-- actor: ann -->`, it runs as this actor, with the last
+//! configuration on its page.
 //!
-//! The examples in `lua-kv.md` run on every backend of namespaces instead, with the globals `KV`,
-//! `errors`, `json` and `kv` (a namespace).
+//! The two references of the Lua API describe every backend, so their examples also run on each. The
+//! line `<!-- kinds: memory -->` restricts an example to these kinds of store.
 
-use crate::support::kv_host;
-use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use crate::support::host::{Host, KINDS, Kind};
-use plimsoll::policy::Actor;
+use crate::support::kv_host;
+
+const STORE_DOCUMENT: &str = "lua-store.md";
+const KV_DOCUMENT: &str = "lua-kv.md";
 
 struct Block {
     /// File and line, for messages.
     place: String,
-    runs: Vec<Run>,
+    kinds: Vec<Kind>,
+    actor: Option<Actor>,
     code: String,
 }
 
-/// Environment in which an example runs.
-enum Run {
-    Kind(Kind),
-    Actor { id: String, config: String },
-}
-
-impl Run {
-    async fn host(&self) -> Host {
-        match self {
-            Self::Kind(kind) => Host::new(*kind).await,
-            Self::Actor { id, config } => Host::on(config, Actor::new(id)).await,
-        }
-    }
-}
-
-impl fmt::Display for Run {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Kind(kind) => f.write_str(kind.backend),
-            Self::Actor { id, .. } => f.write_str(id),
-        }
-    }
+struct Actor {
+    id: String,
+    config: String,
 }
 
 fn documents() -> Vec<PathBuf> {
@@ -76,8 +58,9 @@ fn blocks_of(path: &Path) -> Vec<Block> {
                 .map(|(_, line)| line)
                 .take_while(|line| line.trim_start() != "```")
                 .collect();
-            let runs = runs_of(previous, || last_configuration(&text, number));
-            blocks.push(Block { place, runs, code: code.join("\n") });
+            let actor = mark(previous, "actor")
+                .map(|id| Actor { id: id.to_owned(), config: last_configuration(&text, number) });
+            blocks.push(Block { place, kinds: kinds_of(previous), actor, code: code.join("\n") });
         }
         if !line.is_empty() {
             previous = line;
@@ -94,17 +77,17 @@ fn last_configuration(text: &str, line: usize) -> String {
     block.split("```").next().unwrap_or_default().to_owned()
 }
 
-fn runs_of(line_before: &str, config: impl Fn() -> String) -> Vec<Run> {
-    let actor = line_before.strip_prefix("<!-- actor: ").and_then(|l| l.strip_suffix(" -->"));
-    if let Some(id) = actor {
-        return vec![Run::Actor { id: id.to_owned(), config: config() }];
-    }
-    let named = line_before.strip_prefix("<!-- kinds: ").and_then(|l| l.strip_suffix(" -->"));
+/// Returns the value of a line such as `<!-- name: value -->`.
+fn mark<'a>(line: &'a str, name: &str) -> Option<&'a str> {
+    line.strip_prefix(&format!("<!-- {name}: "))?.strip_suffix(" -->")
+}
+
+fn kinds_of(line_before: &str) -> Vec<Kind> {
+    let named = mark(line_before, "kinds");
     KINDS
         .iter()
         .copied()
         .filter(|kind| named.is_none_or(|named| named.split(' ').any(|name| name == kind.backend)))
-        .map(Run::Kind)
         .collect()
 }
 
@@ -116,22 +99,57 @@ fn expected(code: &str) -> String {
         .collect()
 }
 
-#[tokio::test]
-async fn lua_examples_of_the_manual_run_and_print_their_comments() {
+/// Runs a script with the command line, and returns its output.
+fn run_as_a_reader(block: &Block, script: &str) -> String {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("example.lua"), script).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_plimsoll"));
+    command.current_dir(&folder).env_remove("PLIMSOLL_CONFIG").arg("run");
+    if let Some(actor) = &block.actor {
+        fs::write(folder.path().join("app.yaml"), &actor.config).unwrap();
+        command.args(["--config", "app.yaml", "--actor", &actor.id]);
+    }
+    let output = command.arg("example.lua").output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && errors.is_empty(), "{}: {errors}", block.place);
+    String::from_utf8(output.stdout).unwrap().replace("\r\n", "\n")
+}
+
+#[test]
+fn lua_examples_of_the_manual_run_and_print_their_comments() {
     let mut ran = 0;
-    for path in documents().iter().filter(|path| !path.ends_with(KV_DOCUMENT)) {
-        for block in blocks_of(path) {
-            for run in &block.runs {
-                let place = format!("{} with {run}", block.place);
-                let host = run.host().await;
-                let ended = host.lua.load(&block.code).set_name("=doc").exec_async().await;
-                ended.unwrap_or_else(|error| panic!("{place}: {error}"));
-                let said = expected(&block.code);
-                if !said.is_empty() {
-                    assert_eq!(host.printed(), said, "{place}");
-                }
-                ran += 1;
+    for path in documents() {
+        let blocks = blocks_of(&path);
+        for (index, block) in blocks.iter().enumerate() {
+            // The two references tell the reader to start each later example like the first one.
+            let is_reference = path.ends_with(STORE_DOCUMENT) || path.ends_with(KV_DOCUMENT);
+            let mut opening = "";
+            if is_reference && index > 0 {
+                opening = blocks[0].code.split_once("\n\n").unwrap().0;
             }
+            let printed = run_as_a_reader(block, &format!("{opening}\n{}", block.code));
+            let said = expected(&block.code);
+            if !said.is_empty() {
+                assert_eq!(printed, said, "{}", block.place);
+            }
+            ran += 1;
+        }
+    }
+    assert!(ran > 20, "only {ran} blocks ran");
+}
+
+#[tokio::test]
+async fn store_examples_of_the_manual_run_on_every_kind() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(STORE_DOCUMENT);
+    let mut ran = 0;
+    for block in blocks_of(&path) {
+        for kind in block.kinds {
+            let place = format!("{} on {}", block.place, kind.backend);
+            let host = Host::new(kind).await;
+            let ended = host.lua.load(&block.code).set_name("=doc").exec_async().await;
+            ended.unwrap_or_else(|error| panic!("{place}: {error}"));
+            assert_eq!(host.printed(), expected(&block.code), "{place}");
+            ran += 1;
         }
     }
     assert!(ran > 20, "only {ran} blocks ran");
@@ -158,6 +176,3 @@ async fn kv_examples_of_the_manual_run_on_every_backend() {
     }
     assert!(ran > 30, "only {ran} blocks ran");
 }
-
-/// Its blocks are about namespaces, not about stores.
-const KV_DOCUMENT: &str = "lua-kv.md";
