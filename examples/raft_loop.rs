@@ -6,9 +6,9 @@ use std::error::Error;
 use std::io::{Write, stdout};
 
 use plimsoll::clock::UnixMillis;
-use plimsoll::kv::{self, Action, Command, QualifiedKey};
+use plimsoll::kv::{self, Action, Command, CommandResult, QualifiedKey};
 use plimsoll::raft::{self, ClusterId, Envelope, Identity, Member, Node, Now, Options, RaftId};
-use plimsoll::raft::{Request, RequestId, SavedSnapshot};
+use plimsoll::raft::{Request, RequestId, SavedSnapshot, Success};
 use plimsoll::storage::{MemDisk, Storage, StorageOptions};
 use plimsoll::{Condition, Key, keyspace::Keyspace, value::Encoded};
 
@@ -27,7 +27,8 @@ fn start_founder(id: RaftId, founders: &[Member], now: Now) -> Result<Host> {
     storage.save_snapshot(meta, &bytes)?;
     storage.save_identity(&identity.encode())?; // 1: the identity is durable first.
 
-    // A node always starts from what its disk holds, as after a crash.
+    // A node starts from what its disk holds. A restart also decodes the identity from `recovered`,
+    // adds 1 to its `start`, and saves it again (1).
     let (storage, recovered) = Storage::open(storage.into_disk(), StorageOptions::default())?;
     Ok(Host { node: Node::new(&identity, Options::default(), recovered, id.0, now)?, storage })
 }
@@ -60,14 +61,13 @@ fn poll(Host { node, storage }: &mut Host, network: &mut Vec<Envelope>, now: Now
 }
 
 /// Sends a request to the first host, and lets time pass until it responds. Later messages get lost.
-fn call(hosts: &mut [Host], id: RequestId, request: Request, now: &mut Now) -> Result<()> {
+fn call(hosts: &mut [Host], id: RequestId, request: Request, now: &mut Now) -> Result<Success> {
     hosts[0].node.handle_request(id, request, now.monotonic_ms + 60_000, *now);
     let mut network = Vec::new();
     loop {
         poll(&mut hosts[0], &mut network, *now)?;
         if let Some(response) = hosts[0].node.poll_response() {
-            response.result.map_err(|failure| failure.to_error())?;
-            return Ok(());
+            return Ok(response.result.map_err(|failure| failure.to_error())?);
         }
 
         // Each message takes one tick. Those to a host that has crashed get lost.
@@ -106,7 +106,9 @@ pub fn run(out: &mut impl Write) -> Result<()> {
         condition: Condition::None,
     };
     let command = Command::new(Action::Write { write, make_room: false });
-    call(&mut hosts, RequestId(1), Request::Write(command), &mut now)?;
+    let success = call(&mut hosts, RequestId(1), Request::Write(command), &mut now)?;
+    // A write whose condition fails is applied too, and only its reply says that it was refused.
+    assert!(matches!(success, Success::Applied { reply: CommandResult::Written(_), .. }));
 
     let leader = hosts[0].node.leader_id().ok_or("a leader has committed the write")?;
     hosts.retain(|host| host.node.id() != leader);

@@ -21,6 +21,11 @@ use crate::core::types::limits::{SESSION_REPLIES_MAX, reaches};
 
 /// Assigns sequence numbers to the writes of one client. A retried write keeps its number, so the
 /// cluster executes it only once.
+///
+/// 1. Send the action `OpenSession`, and pass the id in its reply to [`Self::mark_opened`].
+/// 2. Put the stamp from [`Self::begin`] into the field `session` of each command.
+/// 3. Call [`Self::finish`] after the response. If the outcome is unknown, call
+///    [`Self::keep_for_retry`] instead, and later send the command with [`Self::stamp_for_retry`].
 #[derive(Clone, Debug, Default)]
 pub struct ClientSession {
     /// Id of the open session, or None.

@@ -70,7 +70,7 @@ pub struct Response {
 /// Result of a successful request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Success {
-    /// The command was applied.
+    /// The command was applied. Its `reply` may still be a refusal, as after a failed condition.
     Applied {
         /// Log index at which the command was executed. For a retried command, this is the index of
         /// the first execution.

@@ -11,7 +11,8 @@ use crate::core::types::error::{Error, Result};
 /// Number of clients in the programs of a phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Mode {
-    /// One client without faults; each answer is compared with the specification
+    /// One client, whose answers are compared with the specification. Also for power failures of
+    /// a store that only one process can open
     One,
     /// Concurrent clients with faults; their history must be linearizable
     Many,

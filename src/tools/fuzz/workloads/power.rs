@@ -63,7 +63,7 @@ impl Coverage {
         let [data, names, torn, zeros] = [LostData, LostNames, TornWrites, Zeros].map(count);
         format!(
             " and {} during recovery, {}; crash states: lost data {data}, lost names {names}, \
-             torn writes {torn}, zeros {zeros}; {met} of {kinds} kinds of syncs met each state",
+             torn writes {torn}, zeros {zeros}; {met} of {kinds} kinds of syncs were tried with every state",
             self.cut_recoveries,
             crowd.describe_keys()
         )
