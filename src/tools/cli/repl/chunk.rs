@@ -120,6 +120,7 @@ mod tests {
             Chunk::Complete(..) => "complete",
             Chunk::Incomplete(_) => "incomplete",
             Chunk::Invalid(_) => "invalid",
+            Chunk::Help => "help",
         }
     }
 
@@ -145,6 +146,7 @@ mod tests {
         for source in ["1 2", "end", "for in", "\"abc\n", "x = = 1", "\x1bLua"] {
             assert_eq!(kind(source), "invalid", "{source}");
         }
+        assert_eq!(kind("help\n"), "help");
     }
 
     #[test]
@@ -170,7 +172,7 @@ mod tests {
                 Chunk::Invalid(message) | Chunk::Incomplete(message) => {
                     assert_eq!(message, expected, "{source}");
                 }
-                Chunk::Complete(..) => panic!("{source} is complete"),
+                Chunk::Complete(..) | Chunk::Help => panic!("{source} is no syntax error"),
             }
         }
     }
