@@ -58,8 +58,8 @@ fn each_planted_fault_violates_its_promise() {
 fn kill_finds_a_torn_transaction() {
     require(&["python3"]);
     let (folder, arguments) = planted("torn-transactions");
-    // With a time, the kills go on until one has hit a transaction.
-    let options = ["--promise=transactions,durability", "--for=20s"];
+    // About every second kill hits a transaction, and a busy machine makes only three kills in 20 s.
+    let options = ["--promise=transactions,durability", "--for=70s"];
     let report = fuzz(&folder, &with(&arguments, &options), 1);
     assert_eq!(report["failure"]["explanation"], "a kill has left only a part of a transaction");
     assert_eq!(violated(&report), ["durability", "transactions"], "{report}");
