@@ -25,7 +25,7 @@ fn start_founder(id: RaftId, founders: &[Member], now: Now) -> Result<Host> {
     let identity = Identity { cluster: Some(ClusterId(1)), start: 1, ..Identity::new(id) };
     let (mut storage, _) = Storage::open(MemDisk::new(), StorageOptions::default())?;
     storage.save_snapshot(meta, &bytes)?;
-    storage.save_identity(&identity.encode())?; // 1: the identity is durable first.
+    storage.save_identity(&identity.encode())?; // 1: durable before `Node::new`.
 
     // A node starts from what its disk holds. A restart also decodes the identity from `recovered`,
     // adds 1 to its `start`, and saves it again (1).
@@ -33,7 +33,7 @@ fn start_founder(id: RaftId, founders: &[Member], now: Now) -> Result<Host> {
     Ok(Host { node: Node::new(&identity, Options::default(), recovered, id.0, now)?, storage })
 }
 
-/// Carries out what a node has asked for (2). An error of the disk is never retried (6).
+/// Carries out what a node has asked for (2). An error of the disk ends the program (6).
 fn poll(Host { node, storage }: &mut Host, network: &mut Vec<Envelope>, now: Now) -> Result<()> {
     loop {
         if let Some(write) = node.poll_disk_write() {
