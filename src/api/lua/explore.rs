@@ -155,7 +155,8 @@ fn scheduler_functions(lua: &Lua, explorer: &Explorer) -> mlua::Result<Table> {
     all.add(
         "name_site",
         |_, explorer, (line, method, is_in_library): (LuaString, LuaString, bool)| {
-            explorer.name_site(line.to_string_lossy(), method.to_string_lossy(), is_in_library);
+            let (line, method) = (line.to_string_lossy(), method.to_string_lossy());
+            explorer.name_site_with_origin(line, method, is_in_library);
         },
     )?;
     all.add("answer_body", |_, it, ()| {
