@@ -16,7 +16,7 @@ use plimsoll::error::{Error, Outcome, Result};
 use plimsoll::{Config, Plimsoll, blocking};
 use tokio::runtime::Handle;
 
-pub use signals::block_signals;
+pub use signals::{block_signals, without_signals};
 pub use source::{IGNORED_CONFIG, Source};
 pub use wake_up::WakeUp;
 pub use warnings::{Hook, set_hook};

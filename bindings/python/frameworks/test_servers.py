@@ -1,5 +1,6 @@
 """Applications with a limit of 100 requests, under real web servers that recycle their workers."""
 
+import ctypes
 import os
 import re
 import signal
@@ -168,6 +169,19 @@ def test_limit_outlasts_reloads_of_a_uwsgi_master_with_the_node():
         server.terminate()
         server.wait(PATIENCE)
     assert statuses == {200: 100, 429: 50}
+    assert_quiet_log()
+
+
+@pytest.mark.parametrize("server", ["uwsgi with threads", "uwsgi"])
+def test_signal_for_the_engine_of_a_uwsgi_worker_does_not_hang_it(server):
+    with serving(SERVERS[server], FLASK, STRATEGY="fixed-window") as (_, request):
+        assert request() == 200
+        [mark] = Path().glob("worker-*")
+        worker = int(mark.name.removeprefix("worker-"))
+        threads = [int(it.name) for it in Path(f"/proc/{worker}/task").iterdir() if (it / "comm").read_text() == "plimsoll\n"]
+        # The kernel picks this thread only now and then, so the test picks it itself.
+        assert ctypes.CDLL(None).tgkill(worker, min(threads), signal.SIGINT) == 0
+        assert [request() for _ in range(100)] == [200] * 99 + [429]
     assert_quiet_log()
 
 

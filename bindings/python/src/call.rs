@@ -22,6 +22,7 @@ use tokio::task::JoinHandle;
 
 use crate::daemon::protect_thread;
 use crate::results::{OrRaise, raise};
+use crate::signals::starting_threads;
 
 /// Longest time for which a blocking call delays a signal handler, such as that of Ctrl-C.
 const SIGNAL_DELAY_MAX: Duration = Duration::from_millis(50);
@@ -113,7 +114,8 @@ impl Call {
             let work = work.as_mut().expect("Python waits only once for a call");
             work.as_mut().poll(&mut Context::from_waker(waker))
         };
-        catch_unwind(AssertUnwindSafe(poll)).unwrap_or_else(|_| Poll::Ready(panic_reply()))
+        let polled = starting_threads(|| catch_unwind(AssertUnwindSafe(poll)));
+        polled.unwrap_or_else(|_| Poll::Ready(panic_reply()))
     }
 
     /// Runs the work on this thread. If signals are due before it is done, it goes on in the engine.

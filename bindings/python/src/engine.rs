@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 
 use crate::call::{Call, driver, lock, panic_error, plain};
 use crate::results::{self, OrRaise};
+use crate::signals::starting_threads;
 use crate::store::Store;
 use crate::value::Seconds;
 
@@ -41,13 +42,14 @@ impl Config {
     fn open(&self) -> PyResult<Call> {
         let config = self.0.clone();
         let (sender, receiver) = oneshot::channel();
-        thread::Builder::new().name("plimsoll-open".into()).spawn(move || {
+        let open = move || {
             let opened =
                 plimsoll_bindings::open(config).map(|it| Engine(it, WriteOrder::default()));
             if let Err(Ok(unwanted)) = sender.send(opened) {
                 _ = unwanted.close();
             }
-        })?;
+        };
+        starting_threads(|| thread::Builder::new().name("plimsoll-open".into()).spawn(open))?;
         Ok(Call::waiting_for(async { receiver.await.map_err(|_| panic_error())? }, plain))
     }
 }

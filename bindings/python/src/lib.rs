@@ -13,6 +13,7 @@ mod explore;
 mod intercept;
 mod log;
 mod results;
+mod signals;
 mod store;
 #[cfg(unix)]
 mod uwsgi;
@@ -32,6 +33,8 @@ mod _native {
     use crate::log::Log;
     #[pymodule_export]
     use crate::results::begin_exit;
+    #[pymodule_export]
+    use crate::signals::{note_uwsgi, start_thread};
     #[pymodule_export]
     use crate::store::{Store, Update};
     #[cfg(unix)]

@@ -14,6 +14,7 @@ use std::{panic, process, thread};
 use pyo3::prelude::*;
 
 use crate::log::Log;
+use crate::signals::starting_threads;
 
 /// Starts to print the lines of a log. Call it once, before the first engine opens.
 #[pyfunction]
@@ -36,7 +37,7 @@ pub fn prepare_uwsgi_master(log: &Log) -> PyResult<()> {
     }));
 
     let queue = log.queue();
-    thread::Builder::new().name("plimsoll-log".into()).spawn(move || {
+    let print_lines = move || {
         loop {
             queue.wait();
             if is_reloading() {
@@ -46,7 +47,8 @@ pub fn prepare_uwsgi_master(log: &Log) -> PyResult<()> {
                 _ = print(is_error, &line);
             }
         }
-    })?;
+    };
+    starting_threads(|| thread::Builder::new().name("plimsoll-log".into()).spawn(print_lines))?;
     Ok(())
 }
 

@@ -1,17 +1,20 @@
-"""The master of uWSGI, imitated by its module. `frameworks/test_servers.py` has the real server."""
+"""The master and the workers of uWSGI, imitated by its module. `frameworks/test_servers.py` has the real server."""
 
 import subprocess
 import sys
 import textwrap
+from pathlib import Path
 
 import pytest
 from conftest import PATIENCE, python
+from test_sqlite import CONFIG as SQLITE
 
 MASTER = """
 import os, sys, time, types
 sys.modules["uwsgi"] = types.SimpleNamespace(worker_id=lambda: 0, mule_id=lambda: 0)
 import plimsoll
 """
+WORKER = MASTER.replace("worker_id=lambda: 0", "worker_id=lambda: 1")
 CALLS = {
     "blocking": "plimsoll.open_folder('data').store('s').increment('n')",
     "gevent": "import gevent; gevent.spawn(plimsoll.open_folder('data').store('s').increment, 'n').get()",
@@ -58,3 +61,35 @@ def test_reload_of_a_master_with_the_node_prints_nothing_and_loses_nothing() -> 
     """
     assert errors_of(code) == ""
     assert python("import plimsoll; print(plimsoll.open_folder('data').store('s').increment('n'))") == "2\n"
+
+
+# A call runs on the thread of its caller at first, so it may start threads of the engine from there.
+STARTS_OF_THREADS = CALLS | {
+    "sqlite": "store = plimsoll.open('app.yaml').store('app:records'); store.set('k', 1); store.list()",
+}
+SIGNALS = """
+import pathlib, re, signal
+threads = {}
+for task in pathlib.Path("/proc/self/task").iterdir():
+    try:
+        status = (task / "status").read_text()
+    except OSError:
+        continue
+    threads[int(task.name)] = int(re.search(r"SigBlk:\\s*(\\w+)", status)[1], 16)
+stops = sum(1 << number - 1 for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM))
+print(threads.pop(os.getpid()), {mask & stops == stops for mask in threads.values()})
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux shows the signals that a thread blocks")
+@pytest.mark.parametrize("call", STARTS_OF_THREADS)
+@pytest.mark.parametrize("process", [MASTER, WORKER], ids=["master", "worker"])
+def test_only_the_main_thread_takes_signals(process: str, call: str) -> None:
+    Path("app.yaml").write_text(SQLITE)
+    assert python(process, STARTS_OF_THREADS[call], SIGNALS) == "0 {True}\n"
+
+
+def test_call_keeps_the_signals_that_its_thread_has_blocked() -> None:
+    block = "import signal; signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])"
+    show = "print(signal.pthread_sigmask(signal.SIG_BLOCK, []) == {signal.SIGUSR1})"
+    assert python(WORKER, block, CALLS["blocking"], show) == "True\n"

@@ -21,16 +21,20 @@ def _unpatched(name: str) -> Any:
     return monkey.get_original("_thread", name) if monkey else getattr(_thread, name)
 
 
+def _uwsgi() -> Any:
+    """Returns the module that uWSGI gives its processes, or None."""
+    uwsgi = sys.modules.get("uwsgi")
+    # Outside of uWSGI, a program may have a module of this name for its settings.
+    return uwsgi if hasattr(uwsgi, "worker_id") else None
+
+
 def is_uwsgi_master() -> bool:
     """Returns True in the process that loads an application for uWSGI's workers. It must have no thread of Python.
 
     uWSGI forks without Python's hooks. A worker would wait for ever for a thread that held or wanted the GIL at that moment.
     """
-    uwsgi = sys.modules.get("uwsgi")
-    # Outside of uWSGI, a program may have a module of this name for its settings.
-    if not uwsgi or not hasattr(uwsgi, "worker_id"):
-        return False
-    return bool(uwsgi.worker_id() == 0 and uwsgi.mule_id() == 0)
+    uwsgi = _uwsgi()
+    return bool(uwsgi and uwsgi.worker_id() == 0 and uwsgi.mule_id() == 0)
 
 
 def start_thread(step: Callable[[], object]) -> None:
@@ -41,7 +45,7 @@ def start_thread(step: Callable[[], object]) -> None:
         while True:
             step()
 
-    _unpatched("start_new_thread")(run, ())
+    _native.start_thread(lambda: _unpatched("start_new_thread")(run, ()))
 
 
 def start_log() -> None:
@@ -81,5 +85,7 @@ def flush_log() -> None:
             writing.release()
 
 
+if _uwsgi():
+    _native.note_uwsgi()
 if sys.platform != "win32":
     os.register_at_fork(after_in_child=own_threads.clear)
