@@ -17,6 +17,8 @@ from pathlib import Path
 
 import pytest
 
+import plimsoll
+
 STRATEGIES = ["fixed-window", "moving-window", "sliding-window-counter"]
 # Only keeps a test that hangs from blocking the run.
 PATIENCE = 60
@@ -182,6 +184,30 @@ def test_signal_for_the_engine_of_a_uwsgi_worker_does_not_hang_it(server):
         # The kernel picks this thread only now and then, so the test picks it itself.
         assert ctypes.CDLL(None).tgkill(worker, min(threads), signal.SIGINT) == 0
         assert [request() for _ in range(100)] == [200] * 99 + [429]
+    assert_quiet_log()
+
+
+@pytest.mark.parametrize("server", ["uwsgi with threads", "uwsgi", "uwsgi with lazy apps"])
+def test_exit_handler_of_a_uwsgi_worker_writes(server):
+    application = """
+import atexit, os, plimsoll
+store = plimsoll.open_folder("data").store("s")
+atexit.register(lambda: store.set(str(os.getpid()), "has ended"))
+def app(environ, start_response):
+    store.increment("requests")
+    open(f"worker-{os.getpid()}", "w").close()
+    start_response("200 OK", [])
+    return []
+"""
+    with serving(SERVERS[server], application) as (master, request):
+        assert request() == 200
+        # A worker that is still busy with its request runs no exit handlers.
+        time.sleep(1)
+        master.terminate()
+        master.wait(PATIENCE)
+    [mark] = Path().glob("worker-*")
+    with plimsoll.open_folder("data") as engine:
+        assert engine.store("s").get(mark.name.removeprefix("worker-")) == "has ended"
     assert_quiet_log()
 
 

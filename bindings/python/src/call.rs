@@ -18,6 +18,7 @@ use pyo3::exceptions::PySystemExit;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
+use tokio::runtime::{EnterGuard, Handle};
 use tokio::task::JoinHandle;
 
 use crate::daemon::protect_thread;
@@ -108,7 +109,7 @@ impl Call {
 
     fn poll_once(&mut self, waker: &Waker) -> Poll<Reply> {
         let runtime = self.engine.as_ref().and_then(|engine| engine.get().ok());
-        let _inside = runtime.map(|(_, runtime)| runtime.enter());
+        let _inside = runtime.and_then(|(_, runtime)| enter(runtime));
         let work = self.work.get_mut().unwrap_or_else(PoisonError::into_inner);
         let poll = || {
             let work = work.as_mut().expect("Python waits only once for a call");
@@ -120,6 +121,9 @@ impl Call {
 
     /// Runs the work on this thread. If signals are due before it is done, it goes on in the engine.
     fn run_briefly(&mut self) -> Result<Poll<Reply>> {
+        if is_past_thread_locals() {
+            self.spawn()?;
+        }
         let wake_up = Arc::new(WakeUp::default());
         let waker = Waker::from(Arc::clone(&wake_up));
         let mut deadline = None;
@@ -204,6 +208,18 @@ impl Drop for Call {
     fn drop(&mut self) {
         self.cancel();
     }
+}
+
+/// Returns true if the thread-local variables of this thread are destroyed, so that it can only wait for the engine's thread.
+///
+/// C's `exit` destroys them before it runs its handlers, and uWSGI ends Python in such a handler.
+fn is_past_thread_locals() -> bool {
+    Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed())
+}
+
+/// Enters the runtime of an engine, if this thread still can.
+pub fn enter(runtime: &Handle) -> Option<EnterGuard<'_>> {
+    (!is_past_thread_locals()).then(|| runtime.enter())
 }
 
 /// Converts the result of an operation whose output needs no shape.

@@ -13,7 +13,7 @@ use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use tokio::sync::oneshot;
 
-use crate::call::{Call, driver, lock, panic_error, plain};
+use crate::call::{Call, driver, enter, lock, panic_error, plain};
 use crate::results::{self, OrRaise};
 use crate::signals::starting_threads;
 use crate::store::Store;
@@ -156,7 +156,7 @@ impl Watch {
 
     fn close(&self) {
         if let Ok((this, runtime)) = self.0.get() {
-            let _inside = runtime.enter();
+            let _inside = enter(runtime);
             this.watch.close();
             *lock(&this.next) = None;
         }

@@ -9,6 +9,8 @@ import pytest
 from conftest import PATIENCE, python
 from test_sqlite import CONFIG as SQLITE
 
+import plimsoll
+
 MASTER = """
 import os, sys, time, types
 sys.modules["uwsgi"] = types.SimpleNamespace(worker_id=lambda: 0, mule_id=lambda: 0)
@@ -93,3 +95,45 @@ def test_call_keeps_the_signals_that_its_thread_has_blocked() -> None:
     block = "import signal; signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])"
     show = "print(signal.pthread_sigmask(signal.SIG_BLOCK, []) == {signal.SIGUSR1})"
     assert python(WORKER, block, CALLS["blocking"], show) == "True\n"
+
+
+# uWSGI ends Python in an exit handler of C. The C library has then destroyed the thread-local variables of this thread.
+EXIT_OF_UWSGI = """
+import ctypes
+library = ctypes.PyDLL(None)
+library.__cxa_atexit(ctypes.pythonapi.Py_FinalizeEx, None, None)
+library.exit(0)
+"""
+LAST_CALLS = {
+    "set": "store.set('k', 1)",
+    "update": "store.set('k', raft.update('n', lambda n: n + 1, default=0))",
+    "list": "store.set('k', len(raft.list().items))",
+    "new engine": "lock.release(); engine.close(); plimsoll.open().store(ID).set('k', 1)",
+    "watch": "raft.set('w', 1); next(watch); watch.close(); store.set('k', 1)",
+    "lock": "assert lock.is_held(); raft.lock('other').release(); store.set('k', 1)",
+    "asyncio": "asyncio.run(save())",
+}
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it imitates uWSGI with a function of glibc")
+@pytest.mark.parametrize(("id", "is_client"), [("app:records", False), ("app:deployments", False), ("app:deployments", True)])
+@pytest.mark.parametrize("call", LAST_CALLS)
+def test_exit_handler_of_a_worker_can_make_calls(call: str, id: str, is_client: bool, engine: plimsoll.Engine) -> None:
+    code = f"""
+        import asyncio, atexit, plimsoll.aio
+        ID = {id!r}
+        engine = plimsoll.open()
+        store, raft = engine.store(ID), engine.store("app:deployments")
+        lock, watch = raft.lock("job"), raft.watch()
+        async def save():
+            await (await (await plimsoll.aio.open()).store(ID)).set("k", 1)
+        @atexit.register
+        def last_call():
+            {LAST_CALLS[call]}
+    """
+    if is_client:
+        engine.store(id).set("this process runs the node", 1)
+        engine.store(id).delete("this process runs the node")
+    python(WORKER, code, EXIT_OF_UWSGI)
+    assert engine.store(id).get("k") == 1
+    assert not engine.store("app:deployments").has("job")
