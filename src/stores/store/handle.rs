@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{Backend, Info, ResolvedWrite, Store, Watch, WatchQuery};
+use super::{Backend, Info, ResolvedWrite, Scan, Store, Watch, WatchQuery};
 use crate::core::kv::SessionStamp;
 use crate::core::policy::{Permission, Rights, Subject};
 use crate::core::types::entry::{
@@ -329,6 +329,28 @@ impl StoreHandle {
         let store = self.store()?;
         self.shared.rights.check(Permission::KeyList, Subject::Prefix(&query.prefix))?;
         store.read_page(query, &self.shared.rights).await
+    }
+
+    /// Starts to read all pages of `query` at one moment. Skips entries that the caller may not read.
+    ///
+    /// # Errors
+    /// As [`list`](Self::list), and `INVALID` if the store has no such moments.
+    #[doc(hidden)]
+    pub async fn scan(&self, query: &ListQuery) -> Result<Box<dyn Scan>> {
+        let store = self.store()?;
+        self.shared.rights.check(Permission::KeyList, Subject::Prefix(&query.prefix))?;
+        store.scan(query, &self.shared.rights).await
+    }
+
+    /// Makes all later fencing tokens greater than `floor`. Returns false if the store can't.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED` if the caller may write no key.
+    #[doc(hidden)]
+    pub async fn raise_tokens(&self, floor: u64) -> Result<bool> {
+        let store = self.store()?;
+        self.shared.rights.check(Permission::KeySet, Subject::SomeKey)?;
+        store.raise_tokens(floor).await
     }
 
     /// Executes operations on distinct keys as one transaction: either all take effect, or none.

@@ -46,6 +46,7 @@ mod raft;
 mod read_ahead;
 #[cfg(feature = "node")]
 mod saved;
+mod scan;
 #[cfg(feature = "sql")]
 mod sql;
 mod state_machine;
@@ -85,6 +86,8 @@ pub use raft::RaftStore;
 pub(crate) use read_ahead::ReadAhead;
 #[cfg(feature = "node")]
 pub(crate) use saved::SavedStore;
+#[doc(hidden)]
+pub use scan::Scan;
 #[cfg(feature = "sql")]
 pub use sql::{SqlOptions, SqlStore};
 pub use update::{Update, UpdateOptions};
@@ -266,6 +269,25 @@ pub trait Store: Send + Sync {
     /// store can't ensure that.
     #[doc(hidden)]
     async fn settle(&self) -> Result<bool> {
+        Ok(false)
+    }
+
+    /// Starts to read all pages of `query` at one moment. Skips entries that the caller may not read.
+    ///
+    /// The moment lies between the start and the end of this call.
+    ///
+    /// # Errors
+    /// `INVALID` if the store has no such moments.
+    #[doc(hidden)]
+    async fn scan(&self, query: &ListQuery, rights: &Rights) -> Result<Box<dyn Scan>> {
+        let _ = (query, rights);
+        Err(unsupported(self.info().backend, "scans"))
+    }
+
+    /// Makes all later fencing tokens greater than `floor`. Returns false if the store can't.
+    #[doc(hidden)]
+    async fn raise_tokens(&self, floor: u64) -> Result<bool> {
+        let _ = floor;
         Ok(false)
     }
 
