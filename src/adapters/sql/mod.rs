@@ -15,7 +15,8 @@
 //!
 //! Four modules are the same for every database: [`identifier`] restricts table and column names to
 //! those that are safe in a statement, [`payload`] converts values to JSON and back, [`range`] turns
-//! a listing into a range of keys, and [`schema`] checks and creates tables.
+//! a listing into a range of keys, and [`schema`] checks and creates tables. For exports and backups,
+//! `moment` reads a whole table through a `spool`, and `refill` writes it back.
 //!
 //! Invariants:
 //! 1. Every statement treats an expired row as absent. The statement itself compares the deadline
@@ -33,11 +34,17 @@
 
 pub mod identifier;
 pub(crate) mod lanes;
+#[cfg(feature = "node")]
+pub(crate) mod moment;
 #[cfg(feature = "postgres")]
 pub mod postgres;
 pub mod range;
+#[cfg(feature = "cli")]
+pub(crate) mod refill;
 mod row;
 pub mod schema;
+#[cfg(feature = "node")]
+mod spool;
 pub mod sqlite;
 mod versions;
 
@@ -420,13 +427,30 @@ impl Table {
     }
 
     pub(crate) async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
-        // No write can still renew an entry that has expired at this time; see `confirm_absent`.
-        let time =
-            if self.has_versions() { Some(self.wait_for_writers(&[]).await?.now) } else { None };
+        let time = self.settled_time().await?;
         match self {
             Self::Sqlite(table) => table.list(query, rights, time).await,
             #[cfg(feature = "postgres")]
             Self::Postgres(table) => table.list(query, rights, time).await,
+        }
+    }
+
+    /// Returns a time such that no write can still renew an entry that has expired by then.
+    ///
+    /// Returns None for a table without versions, where any time will do; see `confirm_absent`.
+    async fn settled_time(&self) -> Result<Option<UnixMillis>> {
+        if !self.has_versions() {
+            return Ok(None);
+        }
+        Ok(Some(self.wait_for_writers(&[]).await?.now))
+    }
+
+    /// Makes all later revisions greater than `floor`. The table must have versions.
+    pub(crate) async fn raise_counter(&self, floor: i64) -> Result<()> {
+        match self {
+            Self::Sqlite(table) => table.raise_counter(floor).await,
+            #[cfg(feature = "postgres")]
+            Self::Postgres(table) => table.raise_counter(floor).await,
         }
     }
 

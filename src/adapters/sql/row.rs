@@ -47,7 +47,7 @@ pub(super) fn add_to_page(
 }
 
 /// Adds the key, column and table of an unreadable value to an error.
-fn with_location(error: Error, key: &Key, names: &TableNames, column: &str) -> Error {
+pub(super) fn with_location(error: Error, key: &Key, names: &TableNames, column: &str) -> Error {
     let table = names.table.as_str();
     error
         .context(format_args!("key {key:?}, column {column:?} of table {table:?}"))

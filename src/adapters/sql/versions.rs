@@ -68,6 +68,15 @@ impl Versions {
         )
     }
 
+    /// Returns the SQL that raises the last revision to `floor`, and returns a row.
+    pub(super) fn raise_counter(&self, floor: i64) -> String {
+        format!(
+            "UPDATE {} SET revision = {} WHERE id = 1 RETURNING 1",
+            self.counter,
+            at_least(floor)
+        )
+    }
+
     /// Returns the SQL for the revision of a row, which is 0 if the row has none.
     pub(super) fn revision_sql(&self) -> String {
         format!("coalesce(CAST({} AS bigint), 0)", self.column)
@@ -88,6 +97,11 @@ impl Versions {
             .with_detail("field", FIELD_VERSION)),
         }
     }
+}
+
+/// Returns the SQL for the greater of the counter's revision and `floor`, in both dialects.
+pub(super) fn at_least(floor: i64) -> String {
+    format!("CASE WHEN revision > {floor} THEN revision ELSE {floor} END")
 }
 
 /// Returns the SQL for the two columns of [`to_version`].

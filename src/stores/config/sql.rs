@@ -33,9 +33,16 @@ impl SqlStoreEntry {
         &self.options
     }
 
-    #[cfg(feature = "explore")]
+    #[cfg(feature = "node")]
     pub(crate) const fn has_versions(&self) -> bool {
         self.versions.is_some()
+    }
+
+    /// Returns the entry of a store that deletes no rows in the background.
+    #[cfg(feature = "node")]
+    pub(crate) fn without_cleanup(&self) -> Self {
+        let options = SqlOptions { cleanup_interval: None, ..self.options.clone() };
+        Self { options, ..self.clone() }
     }
 
     /// Returns the store, whose table is not open yet.

@@ -14,6 +14,8 @@ use async_trait::async_trait;
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::{Backend, Consistency, Info, Store, unsupported};
+#[cfg(feature = "node")]
+use crate::adapters::sql::moment::Moment;
 use crate::adapters::sql::{
     Database, Identifier, SqlClock, Table, TableNames, TableOptions, Transaction, Versions,
 };
@@ -183,6 +185,34 @@ impl SqlStore {
         let if_missing =
             if self.options.create_table { IfMissing::ReturnNone } else { IfMissing::CreateOrFail };
         self.get_or_open_table(if_missing).await
+    }
+
+    /// Returns the rows of a query at one moment, or None if the first write has yet to create the table.
+    #[cfg(feature = "node")]
+    pub(crate) async fn moment(
+        &self,
+        query: &ListQuery,
+        rights: &Rights,
+    ) -> Result<Option<Moment>> {
+        let Some(table) = self.existing_table().await? else { return Ok(None) };
+        Box::pin(table.moment(query, rights)).await.map(Some)
+    }
+
+    /// Checks that the table is absent or empty, without creating it.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn check_empty(&self) -> Result<()> {
+        match self.get_or_open_table(IfMissing::ReturnNone).await? {
+            Some(table) => table.check_empty().await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the table for a restore, which creates a missing one whatever the options say.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn table_for_restore(mut self) -> Result<Table> {
+        self.options.create_table = true;
+        self.database.create_folder()?;
+        self.database.open_table_with(&self.options, self.versions.as_ref()).await
     }
 
     /// Returns the table, and opens it at first use. Concurrent callers share one attempt.
@@ -356,6 +386,20 @@ impl Store for SqlStore {
         }
     }
 
+    #[cfg(feature = "node")]
+    async fn scan(&self, query: &ListQuery, rights: &Rights) -> Result<Box<dyn super::Scan>> {
+        Ok(Box::new(SqlScan(self.moment(query, rights).await?)))
+    }
+
+    async fn raise_tokens(&self, floor: u64) -> Result<bool> {
+        if self.versions.is_none() {
+            return Ok(false);
+        }
+        let floor = i64::try_from(floor).map_err(|_| Error::invalid("the token is too large"))?;
+        self.table_for_write().await?.raise_counter(floor).await?;
+        Ok(true)
+    }
+
     /// Stops this store's background task, which deletes expired rows.
     ///
     /// The database connection stays open, because other stores may share it.
@@ -363,6 +407,18 @@ impl Store for SqlStore {
         if let Some(table) = self.table.get() {
             table.stop_cleanup();
         }
+    }
+}
+
+/// Entries of one moment, or None if the table does not exist yet.
+#[cfg(feature = "node")]
+struct SqlScan(Option<Moment>);
+
+#[cfg(feature = "node")]
+#[async_trait]
+impl super::Scan for SqlScan {
+    async fn next(&mut self) -> Result<Option<Read<Vec<Entry>>>> {
+        self.0.as_mut().map_or(Ok(None), Moment::next_entries)
     }
 }
 

@@ -144,6 +144,7 @@ macro_rules! typed {
 
 typed!(String => TEXT, Vec<String> => TEXT_ARRAY, Vec<u8> => BYTEA, u32 => OID);
 typed!(i64 => INT8, Option<i64> => INT8, SqlClock => INT8);
+typed!(Vec<Vec<u8>> => BYTEA_ARRAY, Vec<Option<i64>> => INT8_ARRAY);
 
 /// Result of a statement.
 #[derive(Debug, Default)]

@@ -34,8 +34,14 @@ mod chain;
 mod connection;
 mod describe;
 mod failure;
+#[cfg(feature = "node")]
+mod long_transaction;
+#[cfg(feature = "node")]
+mod moment;
 mod options;
 mod pool;
+#[cfg(feature = "cli")]
+mod refill;
 mod report;
 mod rows;
 mod runtime;
@@ -62,7 +68,7 @@ use super::lanes::{Lane, LanePermits, patience};
 use super::range::KeyRange;
 use super::schema::Versions;
 use super::schema::{Dialect, TableNames, is_schema_mismatch};
-use super::versions::{Decision, Transaction};
+use super::versions::{Decision, Transaction, empty_counter};
 use super::{Identifier, TableOptions, payload, to_bigint};
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
@@ -367,6 +373,13 @@ impl PostgresTable {
         };
         let (_, answer) = self.run_query(build_query).await?;
         Ok(answer.decision.expect("a transaction has a decision"))
+    }
+
+    pub(super) async fn raise_counter(&self, floor: i64) -> Result<()> {
+        let sql = self.versions.as_ref().expect("the table has versions").raise_counter(floor);
+        // A script commits by itself, so the server never waits for the client with the counter locked.
+        let answer = self.database.run_query(Query::script(sql)).await?;
+        answer.reply.map(drop).ok_or_else(empty_counter)
     }
 
     pub(super) async fn list(

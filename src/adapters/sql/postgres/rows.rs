@@ -11,7 +11,7 @@ use super::connection::{column, to_deadline};
 use super::describe::TableInfo;
 use super::scan::Scan;
 use super::statements::{PAGE_PAYLOADS_BYTES_MAX, PayloadType, end_of};
-use crate::adapters::sql::payload::{self, JsonColumn};
+use crate::adapters::sql::payload;
 use crate::adapters::sql::range::KeyRange;
 use crate::adapters::sql::row;
 use crate::adapters::sql::versions::to_version;
@@ -96,8 +96,7 @@ pub(super) fn to_page(table: &TableInfo, query: &ListQuery, rows: &[Row]) -> Res
 
 /// Builds an entry from the columns that start at `index`: payload, its length, deadline, epoch, revision.
 fn entry_at(table: &TableInfo, key: Key, row: &Row, index: usize) -> Result<(Entry, Shape)> {
-    let is_jsonb = matches!(table.payload_type, PayloadType::Jsonb);
-    let kind = if is_jsonb { JsonColumn::Jsonb } else { JsonColumn::Text };
+    let kind = table.payload_type.json_column();
     let value = match read_payload(table.payload_type, row, index)? {
         Some(payload) => payload::decode_column(payload, kind),
         None => Err(missing_payload_error(column(row, index + 1)?)),
@@ -107,7 +106,11 @@ fn entry_at(table: &TableInfo, key: Key, row: &Row, index: usize) -> Result<(Ent
     row::to_entry(&table.names, key, value, Ok(deadline), version)
 }
 
-fn read_payload(payload_type: PayloadType, row: &Row, index: usize) -> Result<Option<&[u8]>> {
+pub(super) fn read_payload(
+    payload_type: PayloadType,
+    row: &Row,
+    index: usize,
+) -> Result<Option<&[u8]>> {
     match payload_type {
         PayloadType::Bytes => column(row, index),
         PayloadType::Text | PayloadType::Json | PayloadType::Jsonb => {
@@ -117,7 +120,7 @@ fn read_payload(payload_type: PayloadType, row: &Row, index: usize) -> Result<Op
 }
 
 /// Returns the error for a row without a payload: the payload is NULL, or was too long to fetch.
-fn missing_payload_error(length: Option<i32>) -> Error {
+pub(super) fn missing_payload_error(length: Option<i32>) -> Error {
     match length {
         None => Error::internal("the payload is NULL, which is not a value"),
         Some(length) => Error::internal(format!(

@@ -18,6 +18,7 @@
 use std::sync::Arc;
 
 use crate::adapters::sql::SqlClock;
+use crate::adapters::sql::payload::JsonColumn;
 use crate::adapters::sql::range::KeyRange;
 use crate::adapters::sql::schema::TableNames;
 use crate::adapters::sql::schema::Versions;
@@ -249,6 +250,13 @@ fn select_entries(
 }
 
 impl PayloadType {
+    pub(super) const fn json_column(self) -> JsonColumn {
+        match self {
+            Self::Bytes | Self::Text | Self::Json => JsonColumn::Text,
+            Self::Jsonb => JsonColumn::Jsonb,
+        }
+    }
+
     /// Returns the SQL that reads the payload: `bytea` as bytes, all other types as text.
     fn read_sql(self, TableNames { payload, .. }: &TableNames) -> String {
         match self {

@@ -41,6 +41,20 @@ pub(super) fn decode(connection: &Connection, payload: &[u8]) -> Result<(Value, 
     })
 }
 
+/// Returns the text that [`decode`] would parse for a BLOB, without parsing most of them.
+#[cfg(feature = "node")]
+pub(super) fn to_json<'a>(
+    connection: &Connection,
+    payload: &'a [u8],
+) -> std::borrow::Cow<'a, [u8]> {
+    match jsonb_to_text(connection, payload) {
+        Some(text) if payload::decode_column(payload, JsonColumn::Text).is_err() => {
+            text.into_bytes().into()
+        }
+        _ => payload.into(),
+    }
+}
+
 /// Converts JSONB to JSON text. Returns None if the bytes are not JSONB.
 fn jsonb_to_text(connection: &Connection, bytes: &[u8]) -> Option<String> {
     const ARRAY: u8 = 11;

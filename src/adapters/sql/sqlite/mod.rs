@@ -16,11 +16,17 @@ mod connection;
 mod describe;
 mod failure;
 mod jsonb;
+#[cfg(feature = "node")]
+mod moment;
+#[cfg(feature = "node")]
+mod namespace_backup;
 mod namespace_rows;
 mod namespaces;
 mod open_files;
 mod reader;
 mod readers;
+#[cfg(feature = "cli")]
+mod refill;
 #[cfg(test)]
 mod scale_tests;
 mod statements;
@@ -45,7 +51,7 @@ use self::writer::{CleanupGuard, Job, Request, Write, Written};
 use super::lanes::LanePermits;
 use super::schema::Versions;
 use super::schema::{Dialect, KeyLimit, TableNames, is_schema_mismatch};
-use super::versions::{Decision, Transaction};
+use super::versions::{Decision, Transaction, empty_counter};
 use super::{TableOptions, payload};
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
@@ -167,6 +173,11 @@ impl SqliteDatabase {
             Synchronous::Normal if !self.opener().is_in_memory() => Some("NORMAL"),
             Synchronous::Normal | Synchronous::Full => None,
         }
+    }
+
+    #[cfg(feature = "cli")]
+    pub(crate) fn is_in_memory(&self) -> bool {
+        self.opener().is_in_memory()
     }
 
     /// Returns true if the database is a file that does not exist yet.
@@ -344,6 +355,17 @@ impl SqliteTable {
         )?;
         let write = transaction::write(Arc::clone(&self.info), transaction, payloads);
         Ok(self.write(write).await?.decision.expect("a transaction has a decision"))
+    }
+
+    pub(super) async fn raise_counter(&self, floor: i64) -> Result<()> {
+        let sql = self.versions.as_ref().expect("the table has versions").raise_counter(floor);
+        let write = Box::new(move |connection: &Connection| {
+            if !connection.prepare(&sql)?.exists(())? {
+                return Err(empty_counter().into());
+            }
+            Ok(Written::default())
+        });
+        self.write(write).await.map(drop)
     }
 
     async fn write(&self, write: Write) -> Result<Written> {

@@ -106,14 +106,10 @@ pub(super) fn write(
     record: &Record,
     now: UnixMillis,
 ) -> Result<(), Failure> {
-    let [namespace, namespace_blob, key, key_blob] = key.as_text_and_blob();
-    let metadata = record.metadata.as_deref().map(SqlBytes::Text);
-    let parameters = (namespace, key, &record.value[..], metadata, record.expiration);
-    connection.prepare_cached(WRITE)?.execute(parameters)?;
+    upsert(connection, key, record)?;
 
     // Delete duplicates in which another program has stored the namespace or the key as a BLOB.
-    let parameters = (namespace, namespace_blob, key, key_blob);
-    connection.prepare_cached(REMOVE_BLOBS)?.execute(parameters)?;
+    connection.prepare_cached(REMOVE_BLOBS)?.execute(key.as_text_and_blob())?;
 
     // Each write of an entry that expires also deletes a few expired ones.
     if record.expiration.is_some() {
@@ -121,6 +117,20 @@ pub(super) fn write(
             .prepare_cached(DELETE_EXPIRED)?
             .execute((whole_seconds(now), EXPIRY_SAMPLE_ROWS))?;
     }
+    Ok(())
+}
+
+/// Inserts or replaces the row in which namespace and key are text.
+pub(super) fn upsert(
+    connection: &Connection,
+    NamespaceKey { namespace, key }: &NamespaceKey,
+    record: &Record,
+) -> Result<(), Failure> {
+    let namespace = SqlBytes::Text(namespace);
+    let key = SqlBytes::Text(key);
+    let metadata = record.metadata.as_deref().map(SqlBytes::Text);
+    let parameters = (namespace, key, &record.value[..], metadata, record.expiration);
+    connection.prepare_cached(WRITE)?.execute(parameters)?;
     Ok(())
 }
 
@@ -287,11 +297,11 @@ fn find_column_problem(connection: &Connection) -> Result<Option<String>, Failur
 }
 
 /// Returns the time in Unix seconds, rounded down so that no entry expires early.
-fn whole_seconds(now: UnixMillis) -> i64 {
+pub(super) fn whole_seconds(now: UnixMillis) -> i64 {
     i64::try_from(now.0 / 1_000).unwrap_or(i64::MAX)
 }
 
-fn to_bytes(row: &SqlRow<'_>, column: usize) -> rusqlite::Result<Option<Bytes>> {
+pub(super) fn to_bytes(row: &SqlRow<'_>, column: usize) -> rusqlite::Result<Option<Bytes>> {
     Ok(match row.get_ref(column)? {
         ValueRef::Text(bytes) | ValueRef::Blob(bytes) => Some(Bytes::copy_from_slice(bytes)),
         // The statements never return numbers in these columns.
@@ -300,7 +310,7 @@ fn to_bytes(row: &SqlRow<'_>, column: usize) -> rusqlite::Result<Option<Bytes>> 
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "a cast of a float saturates")]
-fn to_expiration(value: ValueRef<'_>) -> Option<i64> {
+pub(super) fn to_expiration(value: ValueRef<'_>) -> Option<i64> {
     match value {
         ValueRef::Integer(seconds) => Some(seconds),
         ValueRef::Real(seconds) => Some(seconds.ceil() as i64),

@@ -36,7 +36,7 @@ use crate::core::types::error::{Error, Result};
 /// Backend of the Lua `KV` API that keeps all namespaces in one SQLite file.
 #[derive(Debug)]
 pub struct SqliteNamespaces {
-    database: Arc<SqliteDatabase>,
+    pub(super) database: Arc<SqliteDatabase>,
     path: PathBuf,
     /// True if the table `kv` was found usable, and no call has failed since.
     is_table_verified: AtomicBool,
@@ -62,7 +62,7 @@ impl SqliteNamespaces {
     }
 
     /// Returns true if the file and its table exist.
-    async fn has_table(&self) -> Result<bool> {
+    pub(super) async fn has_table(&self) -> Result<bool> {
         if self.is_table_verified.load(Ordering::Acquire) {
             return Ok(true);
         }
@@ -82,7 +82,7 @@ impl SqliteNamespaces {
         self.database.readers.read_blocking(check).await
     }
 
-    async fn create_missing_table(&self) -> Result<()> {
+    pub(super) async fn create_missing_table(&self) -> Result<()> {
         if self.has_table().await? {
             return Ok(());
         }
@@ -92,7 +92,7 @@ impl SqliteNamespaces {
         self.has_table().await.map(drop)
     }
 
-    async fn write_row(
+    pub(super) async fn write_row(
         &self,
         write: impl Fn(&Connection) -> Result<(), Failure> + Send + 'static,
     ) -> Result<()> {

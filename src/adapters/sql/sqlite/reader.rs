@@ -100,7 +100,7 @@ pub(super) fn list(
 }
 
 /// Returns the key of a row, or None if it is not a valid key.
-fn to_key(table: &TableInfo, key: ValueRef<'_>) -> Option<Key> {
+pub(super) fn to_key(table: &TableInfo, key: ValueRef<'_>) -> Option<Key> {
     let ValueRef::Text(bytes) = key else {
         return None;
     };
@@ -113,8 +113,12 @@ fn to_value(connection: &Connection, payload: ValueRef<'_>) -> Result<(Value, Sh
         ValueRef::Text(bytes) => payload::decode_column(bytes, JsonColumn::Text),
         ValueRef::Integer(integer) => Ok((Value::Integer(integer), Shape::Implied)),
         ValueRef::Real(float) => Ok((Value::Float(float), Shape::Implied)),
-        ValueRef::Null => Err(Error::internal("the payload is NULL, which is not a value")),
+        ValueRef::Null => Err(null_payload_error()),
     }
+}
+
+pub(super) fn null_payload_error() -> Error {
+    Error::internal("the payload is NULL, which is not a value")
 }
 
 /// Returns the time at which the entry expires, rounded up to a whole millisecond.

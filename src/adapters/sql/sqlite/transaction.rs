@@ -21,17 +21,26 @@ pub(super) fn write(
     payloads: Vec<Vec<u8>>,
 ) -> Write {
     Box::new(move |connection| {
-        execute(connection, "SAVEPOINT operations")?;
-        let decision = run(connection, &table, &transaction, &payloads);
-        // After some errors, SQLite has already rolled everything back.
-        if is_in_transaction(connection) {
-            if decision.is_err() {
-                execute(connection, "ROLLBACK TO operations")?;
-            }
-            execute(connection, "RELEASE operations")?;
-        }
-        Ok(Written { decision: Some(decision?), ..Written::default() })
+        let decide = || run(connection, &table, &transaction, &payloads);
+        Ok(Written { decision: Some(all_or_nothing(connection, decide)?), ..Written::default() })
     })
+}
+
+/// Runs several statements within the writer's transaction, and undoes them if one fails.
+pub(super) fn all_or_nothing<T>(
+    connection: &Connection,
+    statements: impl FnOnce() -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    execute(connection, "SAVEPOINT operations")?;
+    let result = statements();
+    // After some errors, SQLite has already rolled everything back.
+    if is_in_transaction(connection) {
+        if result.is_err() {
+            execute(connection, "ROLLBACK TO operations")?;
+        }
+        execute(connection, "RELEASE operations")?;
+    }
+    result
 }
 
 fn run(
