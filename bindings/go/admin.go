@@ -26,7 +26,7 @@ func (e *Engine) Status(ctx context.Context) (status map[string]any, err error) 
 	return status, err
 }
 
-// Backup writes the Raft stores and the durable CRDT stores to a file for `plimsoll restore`. It returns the
+// Backup writes all durable stores to a file for `plimsoll restore`. It returns the
 // ids of the other stores.
 func (e *Engine) Backup(ctx context.Context, file string) (leftOut []string, err error) {
 	c := newCall(read)

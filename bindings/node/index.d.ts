@@ -29,7 +29,7 @@ export interface Engine extends AsyncDisposable {
   store<T = unknown>(id: string): Promise<Store<T>>;
   /** Returns the status of the node, with the keys that `plimsoll status --json` prints. */
   status(): Promise<Record<string, unknown>>;
-  /** Writes the Raft stores and the durable CRDT stores to a file for `plimsoll restore`. Returns the ids of the others. */
+  /** Writes all durable stores to a file for `plimsoll restore`. Returns the ids of the others. */
   backup(file: string | URL): Promise<string[]>;
   /** Cancels the waits, lets the other calls finish, and closes the stores. A lock that is still held is lost. */
   close(): Promise<void>;

@@ -19,6 +19,7 @@ mod support {
     pub mod wait;
 }
 
+mod backups;
 mod bad_input;
 mod client;
 mod client_attacks;

@@ -132,7 +132,7 @@ fn many_keys_pass_the_limits_of_transactions_and_pages() {
     let push = |old: Option<Vec<u8>>| Ok([old.unwrap_or_default(), vec![1]].concat());
     let cache = engine.store("app:cache").unwrap();
     assert_eq!([(); 2].map(|()| cache.update_as("list", within(9), push).unwrap().len()), [1, 2]);
-    assert_eq!(engine.backup(folder.path().join("saved")).unwrap(), ["app:cache", "app:records"]);
+    assert_eq!(engine.backup(folder.path().join("saved")).unwrap(), ["app:cache"]);
 }
 
 #[tokio::test]

@@ -19,6 +19,8 @@ use crate::support::wait::wait_until;
 
 const ASK_BACKUP: u8 = 8;
 const ASK_REPLICA_BACKUP: u8 = 11;
+const ASK_STORES: u8 = 13;
+const STORES: u8 = 18;
 const CHUNK: u8 = 9;
 const BACKUP_END: u8 = 10;
 
@@ -46,6 +48,7 @@ impl Source {
     fn new(chunks: usize, ends: bool) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
         let node = runtime.block_on(FalseNode::start(move |_, id, ask| match ask {
+            [ASK_STORES, ..] => vec![vec![1, id, STORES, 0]],
             [ASK_REPLICA_BACKUP] => {
                 vec![[&[1, id, BACKUP_END, 0][..], &xxh3_64(b"").to_be_bytes()].concat()]
             }
@@ -101,9 +104,7 @@ fn backup_goes_to_standard_output_without_messages() {
         let ran = source.backup(name).output().unwrap();
         assert!(ran.status.success(), "{name}: {ran:?}");
         assert!(is_backup(&ran.stdout), "{name}: {ran:?}");
-        let left_out =
-            "the backup leaves out all SQL, memory and volatile CRDT stores of the nodes";
-        assert_eq!(text(&ran.stderr), format!("standard output: 18 bytes\n{left_out}\n"), "{name}");
+        assert_eq!(text(&ran.stderr), "standard output: 18 bytes\n", "{name}");
     }
     assert_eq!(source.names(), [""; 0]);
 

@@ -9,12 +9,15 @@ use crate::support::program::plimsoll;
 use xxhash_rust::xxh3::xxh3_64;
 
 const ASK_BACKUP: u8 = 8;
+const ASK_STORES: u8 = 13;
+const STORES: u8 = 18;
 const CHUNK: u8 = 9;
 const BACKUP_END: u8 = 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backup_fails_if_the_node_does_not_send_its_crdt_stores() {
     let node = FalseNode::start(|_, id, ask| match ask {
+        [ASK_STORES, ..] => vec![vec![1, id, STORES, 0]],
         [ASK_BACKUP] => {
             let end = [&[1, id, BACKUP_END, 3][..], &xxh3_64(b"all").to_be_bytes()].concat();
             vec![[&[1, id, CHUNK, 3][..], b"all"].concat(), end]

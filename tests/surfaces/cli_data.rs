@@ -202,7 +202,7 @@ fn backup_and_status_work_beside_a_program_and_without_one() {
         let new = tempdir().unwrap();
         let ran = run(&old, &["backup", new.path().join("saved").to_str().unwrap()]);
         let left_out = ["app:cache", SQL, RAFT, CRDT].map(|id| ran.stderr.contains(id));
-        assert_eq!((ran.code, left_out), (0, [true, true, false, false]), "{ran:?}");
+        assert_eq!((ran.code, left_out), (0, [true, false, false, false]), "{ran:?}");
         succeed(&new, &["restore", "saved"]);
         assert_eq!([keys(&new, RAFT), keys(&new, CRDT)], ["k1k2k3"; 2]);
         assert_eq!(run(&new, &["restore", "saved"]).code, 2);

@@ -24,6 +24,7 @@ mod cli;
 mod cli_admin;
 mod cli_arguments;
 mod cli_backup;
+mod cli_backup_stores;
 mod cli_closed_streams;
 mod cli_data;
 mod cli_explore;

@@ -241,7 +241,7 @@ struct plimsoll_error_t *plimsoll_status(const struct plimsoll_engine_t *engine,
                                          const struct plimsoll_options_t *options,
                                          struct plimsoll_report_t **status);
 
-// Writes the Raft stores and the durable CRDT stores to a file for `plimsoll restore`.
+// Writes all durable stores to a file for `plimsoll restore`.
 //
 // `left_out` gets an array with the ids of the other stores, and may be NULL.
 struct plimsoll_error_t *plimsoll_backup(const struct plimsoll_engine_t *engine,

@@ -35,7 +35,7 @@ pub extern "C" fn plimsoll_status(
     })
 }
 
-/// Writes the Raft stores and the durable CRDT stores to a file for `plimsoll restore`.
+/// Writes all durable stores to a file for `plimsoll restore`.
 ///
 /// `left_out` gets an array with the ids of the other stores, and may be NULL.
 #[unsafe(no_mangle)]

@@ -41,6 +41,8 @@ pub unsafe extern "C-unwind" fn luaopen_plimsoll(state: *mut lua_State) -> c_int
 struct ScriptEngine {
     engine: Engine,
     namespaces: Owned<Namespaces>,
+    /// File of `KV`, unless the configuration keeps `KV` in a store.
+    kv_file: Option<PathBuf>,
 }
 
 impl ScriptEngine {
@@ -156,7 +158,10 @@ fn open(lua: &Lua, source: Result<Source>) -> mlua::Result<Result<Table>> {
     let this = engine.clone();
     let backup = lua.create_function(move |lua, file| {
         let file = path("the file", &file);
-        value_or_error(lua, this.run(|engine| async move { engine.backup(file?).await }))
+        let kv_file = this.kv_file.clone();
+        let backup =
+            this.run(|engine| async move { engine.backup_with_kv(file?.as_ref(), kv_file).await });
+        value_or_error(lua, backup)
     })?;
     table.raw_set("backup", backup)?;
     let close = lua.create_function(move |lua, ()| value_or_error(lua, engine.close()))?;
@@ -170,15 +175,16 @@ fn start(source: Source) -> Result<ScriptEngine> {
     let start = || {
         block_signals();
         let engine = plimsoll_bindings::open(source.load()?)?;
+        let mut kv_file = None;
         let backend: Arc<dyn Backend> = match engine.get()?.0.config().kv() {
             Some(kv) => {
                 let (engine, id) = (engine.clone(), kv.store().to_string());
                 StoreBackend::lazy(move || open_store(&engine, id.clone()))
             }
-            None => SqliteNamespaces::open(LuatProject::find(".")?.kv_file()),
+            None => SqliteNamespaces::open(&*kv_file.insert(LuatProject::find(".")?.kv_file())),
         };
         let namespaces = Namespaces::new(backend, Arc::new(RawWallClock));
-        Ok(ScriptEngine { namespaces: engine.adopt(namespaces)?, engine })
+        Ok(ScriptEngine { namespaces: engine.adopt(namespaces)?, engine, kv_file })
     };
     thread::scope(|scope| {
         let thread = thread::Builder::new().spawn_scoped(scope, start).map_err(|error| {

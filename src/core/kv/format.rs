@@ -90,6 +90,7 @@ mod for_older_clients {
     use crate::core::kv::history::History;
     use crate::core::kv::session::Sessions;
     use crate::core::kv::{QualifiedKey, Record, RevisionChange, StateMachine};
+    use crate::core::types::clock::UnixMillis;
 
     impl Record {
         /// Replaces the record of a key by one without a shape.
@@ -113,14 +114,28 @@ mod for_older_clients {
     }
 
     impl StateMachine {
-        /// Returns the state for a backup, in a version that more releases can restore.
+        /// Returns the state for a backup: only the entries that a read would find.
         ///
-        /// Later versions add only commands and their cached results, which a restore discards.
-        pub(crate) fn for_backup(mut self) -> Self {
-            if self.format >= super::INCREMENTS_FORMAT {
-                self.sessions = Sessions::default();
+        /// The history has deleted and replaced values, and a restore discards it anyway, like the sessions.
+        /// Later versions add only commands and their cached results, so more releases can restore the state.
+        pub(crate) fn for_backup(self) -> Self {
+            let log_time = self.log_time;
+            Self {
+                format: self.format.min(super::SHAPES_FORMAT),
+                sessions: Sessions::default(),
+                history: History::starting_after(self.revision),
+                ..self
             }
-            Self { format: self.format.min(super::SHAPES_FORMAT), ..self }
+            .without_expired(log_time)
+        }
+
+        /// Removes the entries that have expired at the log time `now`. The history must be empty.
+        pub(crate) fn without_expired(mut self, now: UnixMillis) -> Self {
+            let expired: Vec<_> = self.entries.expired(now).cloned().collect();
+            for key in &expired {
+                self.entries.remove(key);
+            }
+            self
         }
 
         /// Returns the entries in format version 1, for a backup. Takes O(n).

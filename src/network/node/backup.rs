@@ -2,13 +2,17 @@
 //!
 //! ```text
 //! "PLIMBK"  format version: byte
+//! [tables, each: kind: byte, description, batches of rows: bytes each, no bytes; then the byte 0]
 //! <entries of the durable CRDT stores, each: key, value, deadline: optional>
-//! snapshot of the state machine
+//! snapshot of the state machine, or nothing if the configuration has no cluster
 //! <size of the entries: fixed>
 //! xxh3 of all before: fixed
 //! ```
 //!
-//! Only version 2 has the parts in angle brackets. A backup without such entries has version 1.
+//! Version 2 adds the parts in angle brackets, and version 3 the tables. A backup has the oldest version
+//! that can hold its data. The kind 1 is an SQL store, described by an [`SqlTable`]: id, name, `jsonb`:
+//! byte, last revision: optional. The kind 2 is the file of `KV`, without a description. The rows are
+//! described in `src/adapters/sql/moment.rs` and `src/adapters/sql/sqlite/namespace_backup.rs`.
 
 use std::ops::Bound;
 
@@ -30,6 +34,66 @@ pub const BACKUP_HEAD: &[u8] = b"PLIMBK\x01";
 /// First bytes of a backup that also has entries of CRDT stores.
 pub(crate) const BACKUP_HEAD_WITH_REPLICA: &[u8] = b"PLIMBK\x02";
 
+/// First bytes of a backup that also has SQL stores or the file of `KV`.
+pub(crate) const BACKUP_HEAD_WITH_TABLES: &[u8] = b"PLIMBK\x03";
+
+/// Byte that follows the last table.
+pub(crate) const END_OF_TABLES: u8 = 0;
+const SQL_TABLE: u8 = 1;
+const KV_TABLE: u8 = 2;
+
+/// Everything in a backup file.
+#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the program restores all of it"))]
+pub(crate) struct WholeBackup {
+    pub tables: Vec<SavedTable>,
+    pub entries: Vec<ReplicaEntry>,
+    /// Snapshot of the state machine. It is empty if the configuration had no cluster.
+    pub snapshot: Bytes,
+}
+
+/// Rows of an SQL store or of the file of `KV`.
+#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the program restores all of it"))]
+pub(crate) struct SavedTable {
+    pub kind: TableKind,
+    pub batches: Vec<Bytes>,
+}
+
+pub(crate) enum TableKind {
+    Sql(SqlTable),
+    Kv,
+}
+
+/// Description of an SQL store in a backup.
+pub(crate) struct SqlTable {
+    /// Id of the store in the configuration.
+    pub id: String,
+    /// Name of the table, without its schema.
+    pub name: String,
+    /// True if the payloads come from a `jsonb` column.
+    pub is_jsonb: bool,
+    /// Greatest revision that the store has issued, or None if it has no versions.
+    pub last_revision: Option<u64>,
+}
+
+impl TableKind {
+    /// Returns the bytes that precede the rows of the table.
+    #[cfg_attr(not(feature = "store"), allow(dead_code, reason = "only an engine writes backups"))]
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut writer = Writer::new();
+        match self {
+            Self::Sql(table) => {
+                writer.byte(SQL_TABLE);
+                writer.bytes(table.id.as_bytes());
+                writer.bytes(table.name.as_bytes());
+                writer.byte(table.is_jsonb.into());
+                writer.optional(table.last_revision);
+            }
+            Self::Kv => writer.byte(KV_TABLE),
+        }
+        writer.finish()
+    }
+}
+
 /// Key, value and deadline of an entry in a CRDT store.
 pub(crate) type ReplicaEntry = (QualifiedKey, Encoded, Option<UnixMillis>);
 
@@ -43,16 +107,16 @@ const CHECKSUM_BYTES: usize = 8;
 const COMPRESSION_FORMATS: [(&[u8], &str); 4] =
     [(b"\x1f\x8b", "gzip"), (b"\x28\xb5\x2f\xfd", "zstd"), (b"\xfd7zXZ", "xz"), (b"BZh", "bzip2")];
 
-/// Returns the snapshot of the state machine in a backup file, without the entries of CRDT stores.
+/// Returns the snapshot of the state machine in a backup file, without the data of other stores.
 ///
 /// # Errors
 /// `INVALID` if the bytes are not a complete, undamaged backup of a known format version.
 pub fn read_backup(bytes: &Bytes) -> Result<Bytes> {
-    read_whole_backup(bytes).map(|(snapshot, _)| snapshot)
+    read_whole_backup(bytes).map(|backup| backup.snapshot)
 }
 
-/// Returns the snapshot of the state machine and the entries of CRDT stores in a backup file.
-pub(crate) fn read_whole_backup(bytes: &Bytes) -> Result<(Bytes, Vec<ReplicaEntry>)> {
+/// Checks a backup file, and returns its parts.
+pub(crate) fn read_whole_backup(bytes: &Bytes) -> Result<WholeBackup> {
     let invalid = |why: &str| Err(Error::invalid(format!("cannot read the backup: {why}")));
 
     // A backup consists of a head (signature and format version), a snapshot, and a checksum.
@@ -67,7 +131,8 @@ pub(crate) fn read_whole_backup(bytes: &Bytes) -> Result<(Bytes, Vec<ReplicaEntr
     if !bytes.starts_with(SIGNATURE) {
         return invalid("it is not a backup of Plimsoll");
     }
-    if !bytes.starts_with(BACKUP_HEAD) && !bytes.starts_with(BACKUP_HEAD_WITH_REPLICA) {
+    let heads = [BACKUP_HEAD, BACKUP_HEAD_WITH_REPLICA, BACKUP_HEAD_WITH_TABLES];
+    if !heads.iter().any(|head| bytes.starts_with(head)) {
         return invalid("it has an unknown format version; use a newer release of Plimsoll");
     }
 
@@ -79,25 +144,63 @@ pub(crate) fn read_whole_backup(bytes: &Bytes) -> Result<(Bytes, Vec<ReplicaEntr
     if bytes[checksum_start..] != xxh3_64(&bytes[..checksum_start]).to_be_bytes() {
         return invalid("it is incomplete or damaged; copy it again");
     }
-    let content = bytes.slice(BACKUP_HEAD.len()..checksum_start);
+    let mut content = bytes.slice(BACKUP_HEAD.len()..checksum_start);
     if bytes.starts_with(BACKUP_HEAD) {
-        return Ok((content, Vec::new()));
+        return Ok(WholeBackup { tables: Vec::new(), entries: Vec::new(), snapshot: content });
     }
-    let parts = content.split_last_chunk().and_then(|(parts, size)| {
+    let mut tables = Vec::new();
+    if bytes.starts_with(BACKUP_HEAD_WITH_TABLES) {
+        let mut reader = Reader::new(content.clone());
+        let Ok(decoded) = decode_tables(&mut reader) else {
+            return invalid("its SQL stores are damaged");
+        };
+        tables = decoded;
+        content = content.slice(content.len() - reader.remaining()..);
+    }
+    let backup = content.split_last_chunk().and_then(|(parts, size)| {
         let (entries, snapshot) =
             parts.split_at_checked(u64::from_be_bytes(*size).try_into().ok()?)?;
-        Some((
-            content.slice_ref(snapshot),
-            decode_replica_entries(content.slice_ref(entries)).ok()?,
-        ))
+        let entries = decode_replica_entries(content.slice_ref(entries)).ok()?;
+        Some(WholeBackup { tables, entries, snapshot: content.slice_ref(snapshot) })
     });
-    parts.map_or_else(|| invalid("its entries of CRDT stores are damaged"), Ok)
+    backup.map_or_else(|| invalid("its entries of CRDT stores are damaged"), Ok)
+}
+
+fn decode_tables(reader: &mut Reader) -> Result<Vec<SavedTable>, DecodeError> {
+    let mut tables = Vec::new();
+    loop {
+        let kind = match reader.byte("a kind of table")? {
+            END_OF_TABLES => return Ok(tables),
+            SQL_TABLE => TableKind::Sql(SqlTable {
+                id: reader.text("an id")?,
+                name: reader.text("the name of a table")?,
+                is_jsonb: reader.byte("a flag")? != 0,
+                last_revision: reader.optional("a revision")?,
+            }),
+            KV_TABLE => TableKind::Kv,
+            _ => return Err(reader.expected("a kind of table")),
+        };
+        let mut batches = Vec::new();
+        loop {
+            let batch = reader.bytes("a batch of rows")?;
+            if batch.is_empty() {
+                break;
+            }
+            batches.push(batch);
+        }
+        tables.push(SavedTable { kind, batches });
+    }
 }
 
 /// Encodes the live entries of a readable replica on demand, so that one part is in memory at a time.
 pub(crate) fn replica_parts(replica: Replica) -> impl Iterator<Item = Bytes> {
     // The wall clock may be ahead, but the replica has compared this time with other clocks.
     let now = replica.map().expiry_clock();
+    replica_parts_at(replica, now)
+}
+
+/// As [`replica_parts`], also without the entries that have expired at `now`.
+pub(crate) fn replica_parts_at(replica: Replica, now: UnixMillis) -> impl Iterator<Item = Bytes> {
     let mut start = Bound::<QualifiedKey>::Unbounded;
     std::iter::from_fn(move || {
         let (mut part, mut last) = (Writer::new(), None);

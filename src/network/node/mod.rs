@@ -93,11 +93,16 @@ use crate::core::types::error::{Cause, Error, ErrorKind, Result};
 use crate::core::types::limits::{NODE_INBOX_MAX, limit};
 use crate::network::protocol::StoreRow;
 
+#[cfg(all(feature = "store", feature = "sql"))]
+pub(crate) use backup::SqlTable;
 pub use backup::{BACKUP_HEAD, read_backup};
 #[cfg(feature = "store")]
-pub(crate) use backup::{BACKUP_HEAD_WITH_REPLICA, replica_parts};
+pub(crate) use backup::{
+    BACKUP_HEAD_WITH_REPLICA, BACKUP_HEAD_WITH_TABLES, END_OF_TABLES, TableKind, replica_parts,
+    replica_parts_at,
+};
 #[cfg(feature = "cli")]
-pub(crate) use backup::{ReplicaEntry, read_whole_backup};
+pub(crate) use backup::{ReplicaEntry, SavedTable, WholeBackup, read_whole_backup};
 #[cfg(feature = "store")]
 pub(crate) use broken_nodes::check_may_start;
 pub use driver_inbox::DetailedStatus;
@@ -138,6 +143,8 @@ pub(crate) use replica_driver::rebuild_replica;
 pub(crate) use replica_driver::rejection_error;
 #[cfg(feature = "cli")]
 pub(crate) use restore::NewCluster;
+#[cfg(feature = "cli")]
+pub(crate) use restore::token_floor;
 pub use restore::{recover_alone, restore_to};
 pub use saved::{SavedMachine, read_machine, read_replica};
 

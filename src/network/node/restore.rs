@@ -9,7 +9,6 @@ use std::time::SystemTime;
 use bytes::Bytes;
 
 use super::storage_error;
-use crate::core::kv::StateMachine;
 use crate::core::raft::{self, ClusterId, Identity, Member, Recovery};
 use crate::core::storage::{Disk, Recovered, Storage, StorageOptions};
 use crate::core::types::error::{Error, Result};
@@ -104,11 +103,10 @@ impl<D: Disk> NewCluster<D> {
     ///
     /// Without a `floor`, fails if the data shows that the clock is no bound for the old tokens.
     pub fn raise_tokens(&mut self, floor: Option<u64>) -> Result<u64> {
-        let clock = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let clock_us = u64::try_from(clock.as_micros()).ok().filter(|it| *it <= RESTORED_TOKEN_MAX);
+        let clock_us = clock_us();
         self.recovery.change_machine(|machine| {
             if floor.is_none() {
-                check_clock(machine, clock_us)?;
+                check_clock(machine.revision(), machine.log_time().0, clock_us)?;
             }
             machine.skip_to_revision(clock_us.max(floor).unwrap_or(0));
             Ok(machine.revision())
@@ -131,8 +129,25 @@ impl<D: Disk> NewCluster<D> {
     }
 }
 
-fn check_clock(machine: &StateMachine, clock_us: Option<u64>) -> Result<()> {
-    let (revision, log_ms) = (machine.revision(), machine.log_time().0);
+/// Returns the number after which the tokens of a restored SQL store continue, by the rules of
+/// [`NewCluster::raise_tokens`]. `revision` is the last one in the backup.
+#[cfg(feature = "cli")]
+pub(crate) fn token_floor(revision: u64, floor: Option<u64>) -> Result<u64> {
+    let clock_us = clock_us();
+    if floor.is_none() {
+        // A table does not record the time of its last write.
+        check_clock(revision, 0, clock_us)?;
+    }
+    Ok(clock_us.max(floor).unwrap_or(0).max(revision))
+}
+
+/// Returns the clock in microseconds, or None if it is too far ahead for a token.
+fn clock_us() -> Option<u64> {
+    let clock = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    u64::try_from(clock.as_micros()).ok().filter(|now| *now <= RESTORED_TOKEN_MAX)
+}
+
+fn check_clock(revision: u64, log_ms: u64, clock_us: Option<u64>) -> Result<()> {
     let problem = match clock_us {
         None => "is centuries ahead".to_owned(),
         Some(now) if now / 1_000 + CLOCK_LAG_MS_MAX < log_ms => {

@@ -25,6 +25,7 @@ pub struct StoreRow {
     /// Id in the configuration, or empty.
     pub id: String,
     pub kind: StoreKind,
+    /// Name of the store's data: its data namespace, or the table of a durable SQL store. Otherwise empty.
     pub namespace: String,
     pub entries: u64,
 }

@@ -108,6 +108,14 @@ impl Config {
             .expect("the built-in configuration is tested")
     }
 
+    /// Returns the built-in configuration with its SQLite file in a data folder of any name.
+    #[cfg(all(feature = "node", feature = "sql"))]
+    pub(crate) fn builtin_records_in(data_dir: &Path) -> Self {
+        let text = BUILTIN.replace(".plimsoll/", "");
+        Self::parse(&text, data_dir, "built-in configuration", LoadOptions::default())
+            .expect("the built-in configuration is tested")
+    }
+
     /// Returns the entries in the order of the files, and of their lines.
     #[must_use]
     pub fn entries(&self) -> &[RegistryEntry] {

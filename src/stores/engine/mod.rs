@@ -16,10 +16,12 @@
 //! - `replicated` is such a store. It reads the files, through a `folder_cache`, while nobody serves them.
 //! - `supervised` finds or starts the node for its calls.
 //! - `node` is a client or a `running_node`, which has `node_options` and `node_folders`.
-//! - `backup` and `status_json` serve programs and the command line alike.
+//! - `backup`, with `backup_tables`, and `status_json` serve programs and the command line alike.
 
 #[cfg(feature = "node")]
 pub(crate) mod backup;
+#[cfg(all(feature = "node", feature = "sql"))]
+pub(crate) mod backup_tables;
 #[cfg(feature = "explore")]
 mod explored;
 #[cfg(feature = "node")]
@@ -63,6 +65,8 @@ pub use node::OpenNode;
 #[cfg(feature = "cli")]
 pub(crate) use node_options::configured_stores;
 use resources::Resources;
+#[cfg(feature = "cli")]
+pub(crate) use resources::{Databases, create_databases};
 
 /// Maximum number of stores in the error for an unknown one.
 const LISTED_STORES_MAX: usize = 50;

@@ -136,6 +136,12 @@ pub(crate) fn configured_stores(entries: &[RegistryEntry]) -> Vec<StoreRow> {
             EntryKind::RaftStore(it) => (StoreKind::Raft, it.keyspace.as_str()),
             EntryKind::CrdtStore(it) if it.durable => (StoreKind::Durable, it.keyspace.as_str()),
             EntryKind::CrdtStore(it) => (StoreKind::Volatile, it.keyspace.as_str()),
+            #[cfg(feature = "sql")]
+            EntryKind::SqlStore(store)
+                if super::backup_tables::reason_to_leave_out(entries, store).is_none() =>
+            {
+                (StoreKind::Unreplicated, store.options().table.as_str())
+            }
             _ => (StoreKind::Unreplicated, ""),
         };
         StoreRow { id: entry.id().to_string(), kind, namespace: namespace.to_owned(), entries: 0 }

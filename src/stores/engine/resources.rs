@@ -29,7 +29,7 @@ pub(super) struct Resources {
     stores: BTreeMap<EntryId, OnceCell<Arc<dyn Store>>>,
     /// Databases by id. Each opens its file or connections at its first use.
     #[cfg(feature = "sql")]
-    databases: BTreeMap<EntryId, Database>,
+    databases: Databases,
     /// Cluster node of this process, or None if the configuration enables no cluster.
     #[cfg(feature = "node")]
     node: Option<NodeOwner>,
@@ -214,7 +214,10 @@ impl Resources {
 }
 
 #[cfg(feature = "sql")]
-fn create_databases(config: &Config) -> BTreeMap<EntryId, Database> {
+pub(crate) type Databases = BTreeMap<EntryId, Database>;
+
+#[cfg(feature = "sql")]
+pub(crate) fn create_databases(config: &Config) -> Databases {
     let mut databases = BTreeMap::new();
     for entry in config.entries() {
         let database: Database = match entry.kind() {

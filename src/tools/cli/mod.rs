@@ -215,7 +215,7 @@ async fn execute(command: Command) -> Exit {
         Command::Status(args) => admin::status(args).await,
         Command::Member(args) => admin::member(args).await,
         Command::Backup(args) => admin::backup(args).await,
-        Command::Restore(args) => admin::restore(&args),
+        Command::Restore(args) => admin::restore(&args).await,
         Command::CheckData(args) => admin::check_data(&args),
         Command::Recover(args) => admin::recover(&args),
         Command::RepairClock(args) => admin::repair_clock(args).await,

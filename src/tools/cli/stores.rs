@@ -29,7 +29,7 @@ pub async fn stores(args: StoresArgs) -> Result<Exit> {
         };
         let namespace = format!("{}{}", row.kind.prefix(), row.namespace);
         let name = if row.id.is_empty() { namespace.clone() } else { row.id.clone() };
-        (name, kind, *entries, Some(namespace).filter(|it| !it.is_empty()))
+        (name, kind, *entries, (row.kind != StoreKind::Unreplicated).then_some(namespace))
     });
     if args.json {
         let objects = lines.map(|(name, kind, entries, namespace)| {

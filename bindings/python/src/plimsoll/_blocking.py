@@ -50,7 +50,7 @@ class Engine:
         return dict(json.loads(self._engine.current().status().wait()))
 
     def backup(self, file: Path) -> list[str]:
-        """Writes the Raft stores and the durable CRDT stores to a file for `plimsoll restore`. Returns the other ids."""
+        """Writes all durable stores to a file for `plimsoll restore`. Returns the other ids."""
         return self._engine.current().backup(file).wait()
 
     def close(self) -> None:

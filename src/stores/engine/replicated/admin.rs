@@ -10,17 +10,19 @@ use super::{Kind, ReplicatedStore, Source};
 use crate::core::gossip::ReplicaKind::{Durable, Volatile};
 use crate::core::kv::StateMachine;
 use crate::core::raft::BootstrapStatus;
+use crate::core::raft::log_time::LeaderClock;
 use crate::core::supervisor::Role;
+use crate::core::types::clock::Clock as _;
 use crate::core::types::error::{Error, Result};
 use crate::core::types::keyspace::Keyspace;
 use crate::network::client::Backup;
 use crate::network::cluster::ClusterAccess;
-use crate::network::node::replica_parts;
+use crate::network::node::{replica_parts, replica_parts_at};
 use crate::network::protocol::{NodeStatus, Phase};
 use crate::stores::engine::Plimsoll;
 use crate::stores::engine::backup::Chunks;
 use crate::stores::engine::supervised::PATIENCE;
-use crate::stores::store::SavedStore;
+use crate::stores::store::{RawWallClock, SavedStore};
 
 /// Time in which the supervisor notices that the process with the node has ended.
 const NOTICE_TIME: Duration = Duration::from_millis(200);
@@ -89,16 +91,21 @@ impl Plimsoll {
 
 async fn backup_part(source: Source, is_replica: bool) -> Result<Option<Chunks>> {
     let of_machine = |it: StateMachine| Box::new(it.for_backup().snapshot_parts());
-    let of_replica = |it| Box::new(replica_parts(it));
     let chunks: Chunks = match source {
         Source::Empty if is_replica => Box::new(std::iter::empty()),
         Source::Empty => of_machine(StateMachine::new(0)),
-        Source::Files(SavedStore::Raft(machine, _)) => of_machine(*machine),
-        Source::Files(SavedStore::Crdt(replica, _)) => of_replica(*replica),
+        // No node has removed what has expired since the files were written.
+        Source::Files(SavedStore::Raft(machine, _)) => {
+            let (now, _) = LeaderClock::resume(&machine, RawWallClock.now());
+            Box::new(machine.for_backup().without_expired(now).snapshot_parts())
+        }
+        Source::Files(SavedStore::Crdt(replica, _)) => {
+            Box::new(replica_parts_at(*replica, RawWallClock.now()))
+        }
         Source::Node(route) => match route.session().access() {
             ClusterAccess::Node(node) if is_replica => {
                 _ = timeout(PATIENCE, node.crdt().until_readable(Durable)).await;
-                of_replica(node.crdt().replica(Durable).await?)
+                Box::new(replica_parts(node.crdt().replica(Durable).await?))
             }
             ClusterAccess::Node(node) => {
                 of_machine(node.read(PATIENCE).await.map_err(|failure| failure.to_error())?)

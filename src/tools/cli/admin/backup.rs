@@ -1,15 +1,15 @@
-//! `plimsoll backup`: writes a consistent copy of the replicated data of a cluster to a file or a pipe.
+//! `plimsoll backup`: writes the durable stores of a folder, a configuration or a cluster to a file or a pipe.
 
 use std::io;
 
-use super::{TIMEOUT, client_of, cluster_of, config_of};
-use crate::adapters::system;
+use super::{TIMEOUT, client_of, config_of};
 use crate::core::gossip::ReplicaKind;
-use crate::core::types::error::{Error, Result};
+use crate::core::types::error::Result;
 use crate::network::protocol::NodeStatus;
-use crate::stores::config::{Config, EntryKind, LuatProject, RaftRole};
+use crate::stores::config::{Config, LuatProject};
 use crate::stores::engine::Plimsoll;
-use crate::stores::engine::backup::{Source, Written};
+use crate::stores::engine::backup::{Contents, Selection, Source, Written};
+use crate::stores::engine::backup_tables::{DJANGO_CACHE, DJANGO_CACHE_REASON};
 use crate::tools::cli::Exit;
 use crate::tools::cli::args::BackupArgs;
 use crate::tools::cli::output::{progress, say, warning};
@@ -18,57 +18,40 @@ use crate::tools::cli::stdout::write_all;
 
 /// Runs `plimsoll backup`.
 pub async fn backup(args: BackupArgs) -> Result<Exit> {
-    let source = match config_of(&args.nodes)? {
+    let mut selection = Selection { without: args.without.clone(), kv_file: None };
+    let (source, contents) = match config_of(&args.nodes)? {
         Some(config) => {
-            warn_about_left_out_stores(&config);
-            // In a wrong working directory, an empty backup would replace a good one.
-            let raft = &cluster_of(&config)?.raft;
-            if raft.role == RaftRole::Server
-                && !system::is_folder(&super::restore::raft_folder(&raft.data_dir))
-            {
-                return Err(Error::invalid(format!(
-                    "there is no data folder {} with Raft or CRDT stores; name it with --folder or --config, or the \
-                     cluster with --cluster",
-                    raft.data_dir.display()
-                )));
+            if config.kv().is_none() {
+                selection.kv_file = Some(LuatProject::find(".")?.kv_file());
             }
-            Source::Engine(Plimsoll::open(config).await?)
+            // This comes first, because the start of an engine can create empty stores.
+            let mut contents = Contents::of(&config, &selection).await?;
+            note_django_cache(&config, &mut contents);
+            (Source::Engine(Plimsoll::open(config).await?), contents)
         }
         None => {
             let client = client_of(&args.nodes.cluster, args.nodes.cluster.addresses())?;
             client.resolve_names().await;
-            Source::Cluster(client)
+            (Source::Cluster(client), Contents::default())
         }
     };
     let exit = tokio::select! {
         biased;
         // Dropping the future of `write_backup` removes the unfinished file.
         signal = StopSignal::received() => Ok(Exit::Stopped(signal)),
-        written = write_backup(&source, &args) => written,
+        written = write_backup(&source, contents, &selection, &args) => written,
     };
-    match source {
-        Source::Engine(engine) => engine.close().await,
-        Source::Cluster(_) if matches!(exit, Ok(Exit::Done)) => {
-            progress("the backup leaves out all SQL, memory and volatile CRDT stores of the nodes");
-        }
-        Source::Cluster(_) => {}
+    if let Source::Engine(engine) = source {
+        engine.close().await;
     }
     exit
 }
 
-fn warn_about_left_out_stores(config: &Config) {
-    for entry in config.entries() {
-        let id = entry.id();
-        let reason = match entry.kind() {
-            EntryKind::SqlStore(_) => format!("an SQL store; save it with plimsoll export {id}"),
-            EntryKind::MemoryStore(_) => "which is in memory".to_owned(),
-            EntryKind::CrdtStore(store) if !store.durable => "which is not durable".to_owned(),
-            _ => continue,
-        };
-        progress(&format!("the backup leaves out {id}, {reason}"));
-    }
-    if config.kv().is_none() && LuatProject::find(".").is_ok_and(|it| it.kv_file().exists()) {
-        progress("the backup leaves out the file of KV; save it with plimsoll export kv:NAMESPACE");
+/// Django's cache needs no configuration, so only its file shows it.
+fn note_django_cache(config: &Config, contents: &mut Contents) {
+    let Some(cluster) = config.cluster() else { return };
+    if cluster.raft.data_dir.join(DJANGO_CACHE).exists() {
+        contents.left_out.push((DJANGO_CACHE.to_owned(), DJANGO_CACHE_REASON));
     }
 }
 
@@ -79,8 +62,18 @@ async fn status_of(source: &Source) -> Result<NodeStatus> {
     }
 }
 
-async fn write_backup(source: &Source, args: &BackupArgs) -> Result<Exit> {
-    let Written { target, bytes, has_replica } = source.write(&args.file, write_all).await?;
+async fn write_backup(
+    source: &Source,
+    mut contents: Contents,
+    selection: &Selection,
+    args: &BackupArgs,
+) -> Result<Exit> {
+    contents.check_stores_of_nodes(source, selection).await?;
+    for (id, reason) in &contents.left_out {
+        progress(&format!("the backup leaves out {id}, {reason}"));
+    }
+    let Written { target, bytes, has_replica } =
+        source.write(contents, &args.file, write_all).await?;
     match bytes {
         Ok(bytes) => {
             let is_output = target.is_standard_output();

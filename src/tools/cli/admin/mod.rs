@@ -5,6 +5,7 @@ mod check_data;
 mod members;
 mod repair_clock;
 mod restore;
+mod restore_tables;
 mod status;
 
 use std::time::Duration;
@@ -26,8 +27,7 @@ use crate::stores::config::{CLIENT_PORT, ClusterOptions, Config, HostAddress};
 fn cluster_of(config: &Config) -> Result<&ClusterOptions> {
     config.cluster().ok_or_else(|| {
         Error::invalid(
-            "the configuration enables no cluster, so it has no Raft or CRDT stores; for other \
-             stores, use plimsoll export and import",
+            "the configuration enables no cluster, so it has no Raft or CRDT stores; name that of a node",
         )
     })
 }

@@ -114,6 +114,9 @@ pub struct BackupArgs {
     /// replaced, but a pipe or a device is written to
     #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
+    /// Leave out this SQL store, or with `kv` the file of KV; can be repeated
+    #[arg(long, value_name = "STORE")]
+    pub without: Vec<String>,
     #[command(flatten)]
     pub nodes: NodesArgs,
 }
@@ -124,7 +127,10 @@ pub struct RestoreArgs {
     /// The backup; `-` reads it from standard input
     #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
-    /// The configuration of the first node of the new cluster. Its data folder must be empty.
+    /// Do not restore this SQL store, or with `kv` the file of KV; can be repeated
+    #[arg(long, value_name = "STORE")]
+    pub without: Vec<String>,
+    /// The configuration of the first node of the new cluster. Its data folder and tables must be empty.
     /// Without it, the data goes to .plimsoll/
     #[arg(long, help_heading = super::LOCATION, env = "PLIMSOLL_CONFIG", value_name = "PATH", allow_hyphen_values = true, value_hint = ValueHint::AnyPath, value_parser = parse_path())]
     pub config: Option<PathBuf>,

@@ -155,9 +155,9 @@ pub enum Command {
     Status(StatusArgs),
     /// List or change the members of a cluster
     Member(MemberArgs),
-    /// Save the Raft stores and the durable CRDT stores to a file
+    /// Save all durable stores to a file
     Backup(BackupArgs),
-    /// Create the data folder of a new node or cluster from a backup
+    /// Create the data folder and fill the SQL stores from a backup
     Restore(RestoreArgs),
     /// Check a data folder for damage, and save what is intact into a new one
     #[command(after_help = CHECK_DATA_EXAMPLES)]
