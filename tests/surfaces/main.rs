@@ -60,6 +60,7 @@ mod lua_run;
 mod lua_scripts;
 mod lua_store;
 mod lua_values;
+mod released;
 mod sandbox;
 mod sandbox_patterns;
 mod seed_blocks;
