@@ -5,6 +5,7 @@ mod cluster;
 mod killed;
 mod sets;
 mod sql;
+mod values;
 
 use cluster::cluster_starts;
 use sets::{Store, assert_imports, expected, unpack, without_versions};
