@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import re
 import sys
 import tempfile
 import time
@@ -50,6 +51,16 @@ def read_cases() -> list[Case]:
     return cases
 
 
+def expand(text: str) -> str:
+    """Replaces the abbreviations for large values."""
+
+    def items(match: re.Match[str]) -> str:
+        return ",".join(f'"i:{position}":false' for position in range(int(match[1]), int(match[2]) + 1))
+
+    text = re.sub(r"<items (\d+) (\d+)>", items, text)
+    return re.sub(r"<text (\d+)>", lambda match: "x" * int(match[1]), text)
+
+
 class Attempt:
     """One case on one store."""
 
@@ -59,7 +70,7 @@ class Attempt:
         self.start = time.time()
 
     def step(self, line: str) -> None:
-        request, _, expected = line.partition(" -> ")
+        request, _, expected = expand(line).partition(" -> ")
         op, *words = request.split()
         if op == "sleep":
             time.sleep(float(words[0]))
@@ -71,7 +82,7 @@ class Attempt:
         answer = self.driver.ask(op, **members)
         if not self.matches({"error": None, **json.loads(expected or "{}")}, answer):
             failure = Failure if answer.get("error") else WrongAnswer
-            raise failure(f"{line}\n  answer: {json.dumps(answer)}\n  with {self.names}")
+            raise failure(f"{line}\n  answer: {json.dumps(answer):.2000}\n  with {self.names}")
 
     def repeat(self, line: str) -> None:
         deadline = time.monotonic() + SOON_SECONDS

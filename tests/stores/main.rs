@@ -44,5 +44,6 @@ mod opening;
 mod permissions;
 mod postgres;
 mod properties;
+mod round_trip;
 mod server;
 mod sqlite;

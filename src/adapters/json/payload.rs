@@ -66,9 +66,7 @@ const BINARY_MARK: &str = "binary";
 /// # Errors
 /// `INVALID` if the value is over a limit, as in [`Encoded::new`](crate::value::Encoded::new).
 pub fn encode(value: &Value) -> Result<Vec<u8>> {
-    let payload = encode_shaped(value, &Shape::Implied)?;
-    debug_assert!(payload.len() <= PAYLOAD_BYTES_MAX, "an expansion beyond eleven times");
-    Ok(payload)
+    encode_shaped(value, &Shape::Implied)
 }
 
 /// Returns the JSON of a value with its shape.
@@ -110,8 +108,7 @@ pub fn decode_attached(payload: &str, attachments: &[Bytes]) -> Result<(Value, S
 /// are written without exponents, as PostgreSQL prints them.
 ///
 /// # Errors
-/// `INVALID` if the value is over a limit, as in [`Encoded::new`](crate::value::Encoded::new), or if its JSON is longer than
-/// [`PAYLOAD_BYTES_MAX`] once all floats are written without exponents.
+/// As [`encode`].
 pub fn encode_jsonb(value: &Value) -> Result<Vec<u8>> {
     encode_shaped_jsonb(value, &Shape::Implied)
 }
@@ -124,14 +121,6 @@ pub(crate) fn encode_shaped_jsonb(value: &Value, shape: &Shape) -> Result<Vec<u8
     checked
         .serialize(&mut serializer)
         .expect("member names are strings, and memory takes every write");
-    if payload.len() > PAYLOAD_BYTES_MAX {
-        return Err(Error::invalid(format!(
-            "the value has {} bytes as jsonb, the limit is {PAYLOAD_BYTES_MAX}",
-            payload.len()
-        ))
-        .with_detail("limit", PAYLOAD_BYTES_MAX)
-        .with_detail("actual", payload.len()));
-    }
     Ok(payload)
 }
 

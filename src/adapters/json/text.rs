@@ -110,13 +110,45 @@ impl<'de> Visitor<'de> for Discarded {
 /// # Errors
 /// `INVALID`, with the first number that would be rounded.
 pub fn check_numbers(text: &str) -> Result<()> {
-    let is_number = |token: &&str| token.starts_with(|c: char| c == '-' || c.is_ascii_digit());
-    match Tokens(text).filter(is_number).find(|number| !is_stored_exactly(number)) {
+    match numbers(text).find(|number| !is_stored_exactly(number)) {
         None => Ok(()),
         Some(number) => Err(Error::invalid(format!(
             "the number {number:.FLOAT_DIGITS_MAX$} would be rounded; write it as a string, in quotes"
         ))),
     }
+}
+
+/// Checks that every number of a valid JSON text is the same after a store has read and written it.
+///
+/// This is stricter than [`check_numbers`]. The text belongs to another program, which may read its
+/// numbers as decimals, so even the last of 17 digits must stay. `1.50` may become `1.5`.
+///
+/// # Errors
+/// `INVALID`, with the first number that would change.
+#[cfg(feature = "sql")]
+pub(crate) fn check_rewrite(text: &str) -> Result<()> {
+    for number in numbers(text).filter(|number| number.parse::<i64>().is_err()) {
+        let float: f64 = number.parse().expect("every JSON number parses as a float");
+        let written = serde_json::Value::from(float).to_string();
+        // A float between two shortest forms has one of them in a text column, and the other in `jsonb`.
+        let has_same_digits = significant_digits(&written) == significant_digits(number)
+            || float_round_trips(number, float);
+        // An integer beyond 64 bits would become a float, even if it kept its digits.
+        let is_integer = !number.contains(['.', 'e', 'E']);
+        if is_integer || !has_same_digits {
+            let message = format!(
+                "the update would change the number {number:.FLOAT_DIGITS_MAX$} to {written}; \
+                 store that number as a string, or replace the whole value with set"
+            );
+            return Err(Error::invalid(message).with_detail("reason", "rounded"));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the numbers of a valid JSON text.
+fn numbers(text: &str) -> impl Iterator<Item = &str> {
+    Tokens(text).filter(|token| token.starts_with(|c: char| c == '-' || c.is_ascii_digit()))
 }
 
 /// Returns true if converting a valid JSON text to a [`Value`](crate::value::Value) loses nothing. The conversion
@@ -144,8 +176,8 @@ fn is_stored_exactly(number: &str) -> bool {
         // The number is 0.
         0 => true,
         // Programs print floats with 16 or 17 digits, and differ in the last digit. Accept any such
-        // number unless it overflows or underflows.
-        16..=17 => float.is_normal(),
+        // number, unless the float is too small or too large to have that many digits.
+        16..=17 if float.is_normal() => true,
         count if count > FLOAT_DIGITS_MAX => false,
         // Printing the float with the same number of digits must give the same digits.
         count => {
@@ -156,7 +188,7 @@ fn is_stored_exactly(number: &str) -> bool {
 }
 
 /// Returns true if printing `float` gives the same significant digits as the text `number`.
-#[cfg(any(feature = "lua-api", test))]
+#[cfg(any(feature = "lua-api", feature = "sql", test))]
 pub(crate) fn float_round_trips(number: &str, float: f64) -> bool {
     significant_digits(&format!("{float:e}")) == significant_digits(number)
 }
@@ -244,6 +276,9 @@ mod tests {
             // Floats as other programs print them, with 17 digits.
             "0.10000000000000001",
             "2.2250738585072014e-308",
+            // Subnormal floats.
+            "1.216780750623423e-308",
+            "4.9406564584124654e-324",
             // A string is not a number.
             "\"12345678901234567890\"",
         ] {
@@ -257,6 +292,7 @@ mod tests {
             // Overflow and underflow.
             "1e999",
             "1e-400",
+            "1.2345678901234567e-320",
         ] {
             assert!(check_numbers(rounded).is_err(), "{rounded}");
         }

@@ -17,12 +17,9 @@ use crate::core::types::entry::Entry;
 use crate::core::types::footprint;
 use crate::core::types::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
 use crate::core::types::value::{ConversionError, Table, TableKey, Value};
+use crate::core::types::value_types::view::Scalar;
 
-// Smallest encoded size of each type in bytes, including the tag. A string or table adds its content.
-const BOOLEAN_BYTES: usize = 1;
-const INTEGER_BYTES_MIN: usize = 2;
-const FLOAT_BYTES: usize = 9;
-const STRING_HEADER_BYTES_MIN: usize = 2;
+/// Size of an empty table in the encoding, in bytes.
 const TABLE_HEADER_BYTES_MIN: usize = 3;
 
 /// Limits for a value that is read out of Lua.
@@ -227,20 +224,27 @@ impl LuaReader {
     }
 
     pub(super) fn read_scalar(&mut self, value: &LuaValue) -> Result<Value, ValueError> {
-        let (scalar, encoded_bytes) = match value {
-            LuaValue::Boolean(boolean) => (Value::Boolean(*boolean), BOOLEAN_BYTES),
-            LuaValue::Integer(integer) => (Value::Integer(widen(*integer)), INTEGER_BYTES_MIN),
-            LuaValue::Number(float) => (Value::Float(*float), FLOAT_BYTES),
+        match value {
+            LuaValue::Boolean(boolean) => {
+                self.count_bytes(Scalar::Boolean(*boolean).size())?;
+                Ok(Value::Boolean(*boolean))
+            }
+            LuaValue::Integer(integer) => {
+                self.count_bytes(Scalar::Integer(widen(*integer)).size())?;
+                Ok(Value::Integer(widen(*integer)))
+            }
+            LuaValue::Number(float) => {
+                self.count_bytes(Scalar::Float(*float).size())?;
+                Ok(Value::Float(*float))
+            }
             LuaValue::String(string) => {
                 let bytes = string.as_bytes();
                 // Check the size first, so that an oversized string is never copied.
-                self.count_bytes(STRING_HEADER_BYTES_MIN + bytes.len())?;
-                return Ok(Value::from(&*bytes));
+                self.count_bytes(Scalar::String(&bytes).size())?;
+                Ok(Value::from(&*bytes))
             }
-            unsupported => return Err(self.unsupported_type_error(unsupported)),
-        };
-        self.count_bytes(encoded_bytes)?;
-        Ok(scalar)
+            unsupported => Err(self.unsupported_type_error(unsupported)),
+        }
     }
 
     fn unsupported_type_error(&self, value: &LuaValue) -> ValueError {

@@ -50,8 +50,8 @@ const PARSER_BYTES_MAX: usize = 12 << 20;
 /// Copies of a value while its write waits, besides the request: the value, its encoding and the command.
 const VALUE_COPIES: usize = 3;
 
-/// Longest JSON of an entry, with the slack of its buffer, in bytes.
-const ENTRY_JSON_BYTES_MAX: usize = 13 * VALUE_BYTES_MAX;
+/// Room that a page of JSON leaves for its last entry, in bytes. Only a huge tagged table needs more.
+const LAST_ENTRY_BYTES: usize = 13 * VALUE_BYTES_MAX;
 
 /// Budget for which a server allows one connection and one watch, in bytes. Their buffers are not reserved.
 const BYTES_PER_CLIENT: usize = 32 << 10;
@@ -191,9 +191,9 @@ impl Budget {
         Ok(Bytes::from_owner(ReservedBytes { data, _reservation: reservation }))
     }
 
-    /// Returns the size at which a page of JSON ends, so that it still fits with its last entry.
+    /// Returns the size at which a page of JSON ends, so that its connection has room for the last entry.
     pub fn page_bytes_max(&self) -> usize {
-        self.server.connection_bytes_max() - ENTRY_JSON_BYTES_MAX
+        self.server.connection_bytes_max() - LAST_ENTRY_BYTES
     }
 
     /// Marks a call as waiting for a store. Closing its connection would lose the answer to a write.

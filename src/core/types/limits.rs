@@ -159,9 +159,10 @@ pub const IDENTIFIER_BYTES_MAX: usize = 63;
 
 /// Maximum size of the JSON that the engine reads from an SQL row, in bytes.
 ///
-/// Every value within [`VALUE_BYTES_MAX`] fits, because a value's JSON is at most 11 times as long
-/// as its binary encoding.
-pub const PAYLOAD_BYTES_MAX: usize = 16 << 20;
+/// Every value within [`VALUE_BYTES_MAX`] fits. A value's JSON is less than 17 times as long as its
+/// binary encoding: the item `"i:1000000":false,` of a tagged table takes one byte there. In `jsonb`
+/// the factor is 38, because the nine bytes of a float can become 327 characters.
+pub const PAYLOAD_BYTES_MAX: usize = 40 << 20;
 
 /// Maximum number of queued writes of an SQLite database, and of writes in one transaction. Further
 /// writes wait.

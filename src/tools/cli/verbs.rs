@@ -18,7 +18,7 @@ use crate::adapters::json;
 use crate::adapters::sql::payload;
 use crate::core::types::entry::{Condition, Entry, ListQuery, PutOptions, Read, Ttl, Version};
 use crate::core::types::error::Error;
-use crate::core::types::limits::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, VALUE_BYTES_MAX};
+use crate::core::types::limits::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, PAYLOAD_BYTES_MAX};
 use crate::core::types::value::{Shape, Value};
 use crate::stores::store::WatchQuery;
 
@@ -263,8 +263,8 @@ fn parse_value(
             "--expiration and --metadata are for namespaces of KV: write kv:NAMESPACE for the store",
         ));
     }
-    // JSON can be much longer than its value: up to 6 bytes per character, plus whitespace.
-    let bytes = value_bytes(args, format, 8 * VALUE_BYTES_MAX)?;
+    // JSON can be much longer than its value.
+    let bytes = value_bytes(args, format, PAYLOAD_BYTES_MAX)?;
     let (value, shape) =
         if format.json { value_of_json(&bytes)? } else { (bytes.into(), Shape::Implied) };
     let ttl = args.ttl.map(Ttl::from_seconds).transpose()?.flatten();

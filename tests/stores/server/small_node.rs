@@ -112,6 +112,25 @@ async fn largest_values_are_written_read_listed_and_watched() {
 }
 
 #[tokio::test]
+async fn value_with_the_longest_json_is_listed() {
+    let (processes, http) = full_node().await;
+    // This table has items that are false, and the key 0. So each item gets a name, in 17 MiB of JSON.
+    let count = VALUE_BYTES_MAX - 8;
+    let mut table = [0x2a, 2, 0x08, 0].repeat(count);
+    table.extend([0x32, 2, 0x10, 0, 0x3a, 2, 0x08, 1]);
+    let put = put_request("b", table);
+    let status = send_raw(processes.grpc_address(0), "plimsoll.v1.Store/Put", put).await;
+    assert_eq!(status.code(), Code::Ok, "{status:?}");
+
+    // It does not fit beside the 6 MiB of the first entry, so it starts the next page.
+    let page = http.get(ENTRIES).await;
+    assert!(page.status == 200 && page.text.contains(r#"}],"cursor":"a","has_more":true"#));
+    let page = http.get(&format!("{ENTRIES}?after=a")).await;
+    assert_eq!(page.status, 200, "{}", page.text);
+    assert!(page.text.contains(&format!(r#""i:{count}":false,"i:0":true}}"#)));
+}
+
+#[tokio::test]
 async fn many_writers_of_large_values_wait_or_are_told_to_retry() {
     let (processes, http) = full_node().await;
     let raw = http.with("content-type", "application/octet-stream");
@@ -164,6 +183,9 @@ async fn oversized_requests_get_an_error_and_the_node_lives_on() {
     let records = list_of(r#"{"id":1}"#, 400_000);
     let names: Vec<_> = (0..400_000).map(|number| format!(r#""{number}":1"#)).collect();
     let names = format!("{{{}}}", names.join(","));
+    // As keys of a tagged table, these names would take no room. Only the end shows that there is no tag.
+    let items: Vec<_> = (1..490_000).map(|number| format!(r#""i:{number}":true"#)).collect();
+    let items = format!("{{{}}}", items.join(","));
     let operations = |item: &str, count| format!(r#"{{"operations":{}}}"#, list_of(item, count));
     let version = format!(r#"{{"op":"delete","if_version":"{}"}}"#, "\u{7f}".repeat(8_000_000));
     for (method, path, body, problem) in [
@@ -171,6 +193,7 @@ async fn oversized_requests_get_an_error_and_the_node_lives_on() {
         ("PUT", &path, records.replace(']', ""), "EOF while parsing"),
         ("PUT", &path, list_of("[null]", 500_000), "the limit is 1048576"),
         ("PUT", &path, names.clone(), "the limit is 1048576"),
+        ("PUT", &path, items, "the limit is 1048576"),
         ("POST", TRANSACTIONS, names, "is unknown"),
         ("POST", TRANSACTIONS, operations("1", 1_000_000), "expected a JSON object"),
         ("POST", TRANSACTIONS, operations(&version, 1), "the field if_version has"),

@@ -29,6 +29,23 @@ export const cases = {
     assertEqual([await first.run(read), await second.run(read)], [["in store", "in KV"], [false, false]]);
   },
 
+  async "values at the limits come back from a store"() {
+    const { run } = await createEngine();
+    const script = `${CACHE}
+      local function list_with_field(length)
+        local list = {("x"):rep(length), n = true}
+        for position = 2, 5001 do list[position] = false end
+        return list
+      end
+      assert(cache:set("largest", list_with_field(1043564)))
+      assert(cache:set("numbers", {5e-324, 1.216780750623423e-308, math.mininteger, [0] = "\\255"}))
+      local _, err = cache:set("largest", list_with_field(1043565))
+      local largest, numbers = cache:get("largest"), cache:get("numbers")
+      assert(numbers[3] == math.mininteger and numbers[0] == "\\255")
+      return {#largest, #largest[1], largest.n, err:details().limit, numbers[1], numbers[2]}`;
+    assertEqual(await run(script), [5001, 1043564, true, 1048576, 5e-324, 1.216780750623423e-308]);
+  },
+
   async "JavaScript and Lua share KV"() {
     const { KV, run } = await createEngine({ now: () => 1_000_000 });
     KV.namespace("js").put("key", { tags: ["a"] }, { metadata: { by: "js" }, expirationTtl: 60 });

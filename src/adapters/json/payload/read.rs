@@ -1,15 +1,19 @@
 //! Parses JSON straight into the encoding of a value, and stops once that passes the limit.
 //!
 //! Each open array or object counts the least size that its members can have in the encoding, and passes
-//! the sum on to its children. The count is not exact, because only the end of an object shows whether it
-//! is tagged. A name that occurs twice counts twice. The finished value gets the exact check.
+//! the sum on to its children. The finished value gets the exact check.
+//!
+//! **Invariant:** the count never exceeds the size of the finished value, unless a name occurs twice.
+//! Otherwise a store would accept a value that it can't read.
 
 use std::cell::Cell;
 use std::fmt;
+use std::ops::Add;
 
 use bytes::Bytes;
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
+use super::write::to_typed_name;
 use super::{BINARY_MARK, JsonColumn, TYPE_TAG, from_hex};
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
@@ -20,9 +24,6 @@ use crate::core::types::value_types::view::Scalar;
 
 /// Bytes that the tags of all open objects can add to the count. The encoding has no tags.
 const TAG_BYTES_MAX: usize = 32 * (VALUE_DEPTH_MAX + 1);
-
-/// Most bytes of a name for each byte of its key. The name `f:-2.2250738585072014e-308` becomes nine.
-const NAME_BYTES_PER_KEY_BYTE: usize = 4;
 
 /// Where a payload comes from.
 #[derive(Clone, Copy)]
@@ -68,6 +69,83 @@ struct Context<'a> {
     excess: Cell<Option<usize>>,
 }
 
+/// Least size of members of an object in the encoding, in bytes.
+///
+/// Only the end of an object shows whether it is tagged: the tag need not come first.
+#[derive(Clone, Copy, Default)]
+struct LeastSize {
+    if_plain: usize,
+    if_tagged: usize,
+}
+
+impl LeastSize {
+    fn of_name(name: &str) -> Self {
+        let if_plain = Scalar::String(name.as_bytes()).size();
+        let typed_key = parse_typed_name(name);
+        let if_tagged = typed_key.map_or(if_plain, |key| key.as_scalar().least_size_as_key());
+        Self { if_plain, if_tagged }
+    }
+
+    fn in_any_case(self) -> usize {
+        self.if_plain.min(self.if_tagged)
+    }
+}
+
+impl Add for LeastSize {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            if_plain: self.if_plain + other.if_plain,
+            if_tagged: self.if_tagged + other.if_tagged,
+        }
+    }
+}
+
+/// The members of an open object.
+#[derive(Default)]
+struct Object {
+    /// Members with names such as `i:5`, under that number.
+    ///
+    /// A tagged table can have a million of them. With their names, they would take twice the memory.
+    items: UnsortedMembers,
+    /// All other members, under their names.
+    others: UnsortedMembers,
+}
+
+impl Object {
+    fn push(&mut self, name: &str, member: Member<'_>) {
+        // A name such as `i:05` stays, because a plain object could not get it back from the number.
+        let digits = name.strip_prefix("i:").filter(|digits| !digits.starts_with(['0', '+', '-']));
+        match digits.and_then(|digits| digits.parse().ok()) {
+            Some(position) => self.items.push(Scalar::Integer(position), member),
+            None => self.others.push(Scalar::String(name.as_bytes()), member),
+        }
+    }
+
+    /// Returns the members of a plain object, whose keys are their names.
+    fn into_plain(mut self) -> UnsortedMembers {
+        for (position, member) in self.items.iter() {
+            let name = to_typed_name(position, JsonColumn::Text);
+            self.others.push(Scalar::String(name.as_bytes()), member);
+        }
+        self.others
+    }
+
+    /// Returns the members of a tagged table, with the keys that their names stand for.
+    fn into_typed(mut self) -> Option<UnsortedMembers> {
+        for (name, member) in named(&self.others).filter(|(name, _)| *name != TYPE_TAG) {
+            match parse_typed_name(name) {
+                Some(key) => self.items.push(key.as_scalar(), member),
+                // A null whose name is no key counts as absent.
+                None if member.is_null() => {}
+                None => return None,
+            }
+        }
+        Some(self.items)
+    }
+}
+
 /// Parses one JSON value into a slot.
 struct Parser<'a> {
     context: &'a Context<'a>,
@@ -106,15 +184,18 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Returns the least size that a member of an object has in the encoding.
-    fn count_member(&self, name: &str, member: Member<'_>) -> usize {
-        let key_bytes = 1 + name.len() / NAME_BYTES_PER_KEY_BYTE;
+    /// Returns the least size that a member of an object adds to the encoding.
+    fn count_member(&self, name: LeastSize, member: Member<'_>, is_hex: bool) -> LeastSize {
+        // Only the shape has a null, and its key.
         if member.is_null() {
-            return self.count_shape(key_bytes + member.shape.len());
+            let if_plain = self.count_shape(name.if_plain + member.shape.len());
+            let if_tagged = self.count_shape(name.if_tagged + member.shape.len());
+            return LeastSize { if_plain, if_tagged };
         }
-        // If the object turns out to be bytes, two digits become one byte.
-        let value_bytes = if name == "hex" { member.value.len() / 2 } else { member.value.len() };
-        key_bytes + value_bytes + self.count_shape(member.shape.len())
+        let content_bytes = member.value.len() + self.count_shape(member.shape.len());
+        // In tagged bytes, two digits become one byte.
+        let tagged_bytes = if is_hex { content_bytes / 2 } else { content_bytes };
+        name + LeastSize { if_plain: content_bytes, if_tagged: tagged_bytes }
     }
 
     /// Returns an error if a table at this depth would exceed the nesting limit of values.
@@ -138,19 +219,22 @@ impl<'a> Parser<'a> {
     }
 
     /// Sets the value of an object that has the type tag `$plimsoll`.
-    fn set_tagged<E: de::Error>(self, object: &UnsortedMembers) -> Result<(), E> {
-        let tag = named(object).filter(|(name, _)| *name == TYPE_TAG).last();
+    fn set_tagged<E: de::Error>(self, object: Object) -> Result<(), E> {
+        let tag = named(&object.others).filter(|(name, _)| *name == TYPE_TAG).last();
         let tag = tag.and_then(|(_, tag)| as_text(tag)).ok_or_else(unknown_form)?;
         if tag == "table" {
-            return self.set_map(with_typed_keys(object).ok_or_else(unknown_form)?);
+            return self.set_map(object.into_typed().ok_or_else(unknown_form)?);
         }
 
         // A tagged scalar has exactly one further member that is not null.
         let mut contents =
-            named(object).filter(|(name, member)| *name != TYPE_TAG && !member.is_null());
+            named(&object.others).filter(|(name, member)| *name != TYPE_TAG && !member.is_null());
         let (Some((name, content)), None) = (contents.next(), contents.next()) else {
             return Err(unknown_form());
         };
+        if object.items.iter().any(|(_, member)| !member.is_null()) {
+            return Err(unknown_form());
+        }
         let bytes = match (tag, name) {
             ("float", "value") => {
                 let float = as_text(content).and_then(parse_special_float);
@@ -165,7 +249,7 @@ impl<'a> Parser<'a> {
         self.check_size(bytes.len())?;
 
         // `jsonb` also needs this form for text with a NUL, so there real bytes have a mark.
-        let is_marked = named(object).any(|(name, _)| name == BINARY_MARK);
+        let is_marked = named(&object.others).any(|(name, _)| name == BINARY_MARK);
         let is_jsonb = matches!(self.context.source, Source::Row(JsonColumn::Jsonb));
         if is_jsonb && !is_marked && bytes.contains(&0) {
             self.slot.set_scalar(Scalar::String(&bytes));
@@ -252,23 +336,28 @@ impl<'de> Visitor<'de> for Parser<'_> {
         if self.depth > VALUE_DEPTH_MAX {
             return Err(nesting_error());
         }
-        let mut members = UnsortedMembers::default();
+        let mut members = Object::default();
         let mut member = Slot::default();
         let mut name = String::new();
-        let mut own_bytes = 0;
+        let mut own_size = LeastSize::default();
         let mut is_tagged = false;
         while object.next_key_seed(NameParser { object: &self, name: &mut name })?.is_some() {
-            let with_name = own_bytes + name.len() / NAME_BYTES_PER_KEY_BYTE;
-            object.next_value_seed(self.child(with_name, &mut member))?;
-            own_bytes += self.count_member(&name, member.member());
-            self.check_size(own_bytes)?;
+            let name_size = LeastSize::of_name(&name);
+            let with_name = own_size + name_size;
+            object.next_value_seed(self.child(with_name.in_any_case(), &mut member))?;
+            own_size = own_size + self.count_member(name_size, member.member(), name == "hex");
+            self.check_size(own_size.in_any_case())?;
             if name == TYPE_TAG {
                 is_tagged = !member.member().is_null();
             }
-            members.push(Scalar::String(name.as_bytes()), member.member());
+            members.push(&name, member.member());
         }
         drop(member);
-        if is_tagged { self.set_tagged(&members) } else { self.set_map(members) }
+        if is_tagged {
+            return self.set_tagged(members);
+        }
+        self.check_size(own_size.if_plain)?;
+        self.set_map(members.into_plain())
     }
 }
 
@@ -322,20 +411,6 @@ fn named(object: &UnsortedMembers) -> impl Iterator<Item = (&str, Member<'_>)> {
 fn as_text(member: Member<'_>) -> Option<&str> {
     let Scalar::String(bytes) = member.as_scalar()? else { return None };
     str::from_utf8(bytes).ok()
-}
-
-/// Returns the members of a tagged table with the keys that their names stand for.
-fn with_typed_keys(object: &UnsortedMembers) -> Option<UnsortedMembers> {
-    let mut table = UnsortedMembers::default();
-    for (name, member) in named(object).filter(|(name, _)| *name != TYPE_TAG) {
-        match parse_typed_name(name) {
-            Some(key) => table.push(key.as_scalar(), member),
-            // A null whose name is no key counts as absent.
-            None if member.is_null() => {}
-            None => return None,
-        }
-    }
-    Some(table)
 }
 
 /// Parses a table key with a type prefix, such as `i:5` for the integer 5.

@@ -83,11 +83,6 @@ fn jsonb_payload_format_does_not_change() {
         assert_eq!(std::str::from_utf8(&json), Ok(payload));
         assert_eq!(read(payload), value);
     }
-
-    // Without an exponent, each of these floats has over 300 digits, so the payload is too long.
-    let tiny: Table = (1..60_000).map(|i| (i, 5e-324)).collect();
-    let error = encode_jsonb(&tiny.into()).expect_err("too many digits");
-    assert_eq!(error.detail("limit"), Some(&PAYLOAD_BYTES_MAX.into()));
 }
 
 #[test]
@@ -109,6 +104,7 @@ fn plain_json_of_other_programs_is_readable() {
         ("[1,null,3]", table([(1.into(), 1.into()), (3.into(), 3.into())])),
         ("[null]", Value::table()),
         (r#"{"1":"a"}"#, table([(key("1"), "a".into())])),
+        (r#"{"i:1":2,"i:01":3}"#, table([(key("i:1"), 2.into()), (key("i:01"), 3.into())])),
         // This is a table with an integer key, which plain JSON can't represent.
         (r#"{"i:1":2,"$plimsoll":"table"}"#, table([(1.into(), 2.into())])),
     ] {
@@ -138,6 +134,7 @@ fn invalid_payload_is_an_internal_error() {
         (r#"{"$plimsoll":"bytes","hex":"f"}"#, "reserved"),
         (r#"{"$plimsoll":"bytes","hex":"zz"}"#, "reserved"),
         (r#"{"$plimsoll":"bytes","hex":"","more":1}"#, "reserved"),
+        (r#"{"$plimsoll":"bytes","hex":"","i:1":1}"#, "reserved"),
         (r#"{"$plimsoll":"table","a":1}"#, "reserved"),
         (r#"{"$plimsoll":"table","f:nan":1}"#, "reserved"),
         (&too_deep, "deeper than 64"),
@@ -153,15 +150,18 @@ fn invalid_payload_is_an_internal_error() {
 }
 
 #[test]
-fn the_longest_payload_is_within_its_limit() {
-    let mut strings = Table::new();
-    for _ in 0..(VALUE_BYTES_MAX - 5) / 3 {
-        strings.push(vec![0xff]);
-    }
-    let value = Value::from(strings);
-    let payload = encode(&value).expect("just within the limit of a value");
-    assert!(payload.len() > 10 * VALUE_BYTES_MAX && payload.len() <= PAYLOAD_BYTES_MAX);
-    assert_eq!(decode(&payload), Ok(value));
+fn the_longest_payloads_are_within_their_limit() {
+    // The key 0 makes the table tagged, so that each item has a name. Besides its items, it takes 8 bytes.
+    let tagged_list = |item: Value, item_bytes: usize| {
+        let count = ((VALUE_BYTES_MAX - 8) / item_bytes) as i64;
+        let items = (1..=count).map(|position| (position.into(), item.clone()));
+        table(items.chain([(0.into(), true.into())]))
+    };
+    let text = encode(&tagged_list(false.into(), 1)).unwrap();
+    assert_eq!(text.len() / VALUE_BYTES_MAX, 16);
+    let jsonb = encode_jsonb(&tagged_list((-f64::MIN_POSITIVE).into(), 9)).unwrap();
+    assert_eq!(jsonb.len() / VALUE_BYTES_MAX, 37);
+    assert!(jsonb.len() <= PAYLOAD_BYTES_MAX);
 }
 
 #[test]
@@ -173,6 +173,7 @@ fn parser_stops_soon_after_the_limit() {
         ("records", format!("[{}", r#"{"id":1},"#.repeat(130_000))),
         ("names", format!("{{{names}")),
         ("nested", nested),
+        ("items", format!(r#"{{"$plimsoll":"table",{}"#, r#""i:1":0.5,"#.repeat(120_000))),
         ("nulls", format!("[{}", "null,".repeat(300_000))),
         ("null members", format!("{{{}", r#""a":null,"#.repeat(600_000))),
         ("string", format!(r#"["{}","#, "x".repeat(2 * VALUE_BYTES_MAX))),
@@ -198,7 +199,8 @@ fn count_admits_every_tagged_form_up_to_the_last_byte() {
     let long_key = TableKey::String(vec![0xff; VALUE_BYTES_MAX - 20_000].into());
     let nan = Value::from(f64::NAN);
     let deep = (1..VALUE_DEPTH_MAX).fold(nan, |inner, _| table([(false.into(), inner)]));
-    for rest in [bytes(0), table(floats), table([(long_key, true.into())]), deep] {
+    let from_zero = table((0..50_000).map(|position| (position.into(), true.into())));
+    for rest in [bytes(0), from_zero, table(floats), table([(long_key, true.into())]), deep] {
         // The filler comes first, so that `rest` is parsed at the limit.
         let with_filler = |length| table([(1.into(), bytes(length)), (2.into(), rest.clone())]);
         let room = VALUE_BYTES_MAX - Encoded::new(&with_filler(16_384)).unwrap().len();

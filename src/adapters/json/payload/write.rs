@@ -160,7 +160,7 @@ fn to_name(key: Scalar<'_>, column: JsonColumn) -> Option<&str> {
 }
 
 /// Returns a table key as text with a type prefix, such as `i:5` for the integer 5.
-fn to_typed_name(key: Scalar<'_>, column: JsonColumn) -> String {
+pub(super) fn to_typed_name(key: Scalar<'_>, column: JsonColumn) -> String {
     match key {
         Scalar::Boolean(boolean) => format!("b:{boolean}"),
         Scalar::Integer(integer) => format!("i:{integer}"),

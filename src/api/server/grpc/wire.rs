@@ -102,9 +102,7 @@ impl Place {
 
 fn read_value(message: &[u8], place: Place, slot: &mut Slot) -> Result<()> {
     let Some(scalar) = read_scalar(message)? else { return read_table(message, place, slot) };
-    if let Scalar::String(string) = scalar {
-        place.check_size(string.len())?;
-    }
+    place.check_size(scalar.size())?;
     slot.set_scalar(scalar);
     Ok(())
 }
@@ -164,8 +162,7 @@ fn read_table(message: &[u8], place: Place, slot: &mut Slot) -> Result<()> {
     let mut own_bytes = table.value_bytes();
     for (key, value) in occurrences(message, KEYS).zip(occurrences(message, VALUES)) {
         let key = read_key(key)?;
-        // An integer key may continue the array part, where it takes no room.
-        own_bytes += if let Scalar::String(name) = key { name.len() + 2 } else { 0 };
+        own_bytes += key.least_size_as_key();
         read_value(value, place.child(own_bytes), &mut member)?;
         own_bytes += member.member().value.len();
         place.check_size(own_bytes)?;

@@ -56,7 +56,7 @@ pub(super) fn result(result: &OperationResult) -> Json {
     }
 }
 
-/// Returns a page. It ends early if its JSON, which can be eleven times its size, would exceed the budget.
+/// Returns a page. It ends early if its JSON, which can be 17 times its size, would exceed the budget.
 pub(super) fn page(read: &Read<Page>, budget: &Arc<Budget>) -> Result<Bytes> {
     let Read { found: page, position, shapes } = read;
     let mut cursor = page.cursor.as_str();
@@ -64,15 +64,21 @@ pub(super) fn page(read: &Read<Page>, budget: &Arc<Budget>) -> Result<Bytes> {
     let mut body = budget.buffer();
     body.append(br#"{"items":["#)?;
     for (index, item) in page.items.iter().enumerate() {
-        if body.len() >= budget.page_bytes_max() {
+        if index == 0 {
+            write_entry(&mut body, item, shapes.packed(&item.key))?;
+            continue;
+        }
+        // An entry that does not fit starts the next page, where it has the whole budget.
+        let start = body.len();
+        let fits = start < budget.page_bytes_max()
+            && body.append(b",").is_ok()
+            && write_entry(&mut body, item, shapes.packed(&item.key)).is_ok();
+        if !fits {
+            body.make_room(0)?.truncate(start);
             cursor = page.items[index - 1].key.as_str();
             has_more = true;
             break;
         }
-        if index > 0 {
-            body.append(b",")?;
-        }
-        write_entry(&mut body, item, shapes.packed(&item.key))?;
     }
     body.append(format!(r#"],"cursor":{},"has_more":{has_more}"#, json!(cursor)).as_bytes())?;
     if let Some(position) = position {

@@ -6,6 +6,8 @@
 use std::cmp::Ordering;
 use std::iter;
 
+#[cfg(feature = "store")]
+use crate::core::types::codec::varint_len;
 use crate::core::types::codec::{DecodeError, Writer, varint_at};
 
 pub(crate) const TAG_FALSE: u8 = 1;
@@ -234,6 +236,30 @@ impl Scalar<'_> {
                 writer.byte(TAG_STRING);
                 writer.bytes(string);
             }
+        }
+    }
+
+    /// Returns the size of the encoding, in bytes.
+    #[cfg(feature = "store")]
+    pub const fn size(self) -> usize {
+        let content_bytes = match self {
+            Self::Boolean(_) => 0,
+            Self::Integer(integer) => varint_len(((integer << 1) ^ (integer >> 63)) as u64),
+            Self::Float(_) => size_of::<f64>(),
+            Self::String(string) => varint_len(string.len() as u64) + string.len(),
+        };
+        1 + content_bytes
+    }
+
+    /// Returns the least size that the scalar adds to a table as a key, in bytes.
+    ///
+    /// A parser counts this before it knows the other keys. They may put a positive integer into the
+    /// array part, where a key takes no room.
+    #[cfg(feature = "store")]
+    pub const fn least_size_as_key(self) -> usize {
+        match self {
+            Self::Integer(1..) => 0,
+            _ => self.size(),
         }
     }
 

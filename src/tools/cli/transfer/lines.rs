@@ -16,12 +16,13 @@ use crate::adapters::json::payload::{self, JsonColumn};
 use crate::adapters::json::{self, envelope};
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::error::{Error, Result};
-use crate::core::types::limits::{KV_VALUE_BYTES_MAX, PAYLOAD_BYTES_MAX};
+use crate::core::types::limits::{KV_METADATA_BYTES_MAX, KV_VALUE_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use crate::core::types::value::{Shape, Value};
 use crate::tools::cli::output::json_of_bytes;
 
 /// Room for the largest value of `KV` with every byte escaped, and for its key and metadata.
-const LINE_BYTES_MAX: usize = 6 * KV_VALUE_BYTES_MAX + PAYLOAD_BYTES_MAX;
+const LINE_BYTES_MAX: usize = 6 * KV_VALUE_BYTES_MAX + 16 * KV_METADATA_BYTES_MAX;
+const _: () = assert!(LINE_BYTES_MAX > 2 * PAYLOAD_BYTES_MAX, "a value of a store fits too");
 const EXPECTED: &str = r#"write one object such as {"key":"k","value":1} on each line"#;
 
 /// Returns the line of an entry, without a line break.
