@@ -22,6 +22,8 @@ mod text;
 
 #[cfg(feature = "lua-api")]
 pub(crate) use text::Tokens;
+#[cfg(feature = "sql")]
+pub(crate) use text::check_rewrite;
 #[cfg(feature = "lua-api")]
 pub(crate) use text::float_round_trips;
 pub use text::{check, check_numbers, compact, parses_losslessly};

@@ -52,6 +52,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use self::row::Purpose;
 pub use crate::adapters::json::payload;
 use crate::core::policy::Rights;
 use crate::core::types::clock::{Clock, ManualClock, UnixMillis};
@@ -290,15 +291,19 @@ impl Table {
     /// # Errors
     /// `INVALID` if the key is too long for its column; `INTERNAL` if the payload is not a valid value.
     pub async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
-        Ok(self.shaped_entry(key).await?.map(|(entry, _)| entry))
+        Ok(self.shaped_entry(key, Purpose::Read).await?.map(|(entry, _)| entry))
     }
 
-    pub(crate) async fn shaped_entry(&self, key: &Key) -> Result<Option<(Entry, Shape)>> {
+    pub(crate) async fn shaped_entry(
+        &self,
+        key: &Key,
+        purpose: Purpose,
+    ) -> Result<Option<(Entry, Shape)>> {
         loop {
             let entry = match self {
-                Self::Sqlite(table) => table.entry(key).await?,
+                Self::Sqlite(table) => table.entry(key, purpose).await?,
                 #[cfg(feature = "postgres")]
-                Self::Postgres(table) => table.entry(key).await?,
+                Self::Postgres(table) => table.entry(key, purpose).await?,
             };
             if entry.is_some() || self.confirm_absent(key).await? {
                 return Ok(entry);

@@ -1,5 +1,7 @@
 //! Conversion of a database row to an entry, shared by SQLite and PostgreSQL.
 
+use crate::adapters::json::check_rewrite;
+use crate::adapters::json::payload::{self, JsonColumn};
 use crate::adapters::sql::TableNames;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::Writer;
@@ -7,6 +9,24 @@ use crate::core::types::entry::{Entry, Key, Page, Read, Version};
 use crate::core::types::error::{Error, Result};
 use crate::core::types::value::encoding::encode_shape;
 use crate::core::types::value::{Encoded, Shape, Value};
+
+/// What the reader of a row does with its value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// It only returns the value. A number with too many digits becomes the nearest float.
+    Read,
+    /// It writes the value back, and must not change a number that another program has written.
+    Update,
+}
+
+/// Returns the value of a payload and its shape.
+pub(super) fn decode(json: &[u8], column: JsonColumn, purpose: Purpose) -> Result<(Value, Shape)> {
+    let document = payload::decode_column(json, column)?;
+    if purpose == Purpose::Update {
+        check_rewrite(&String::from_utf8_lossy(json))?;
+    }
+    Ok(document)
+}
 
 /// Builds an entry and its shape from the decoded columns of its row.
 ///

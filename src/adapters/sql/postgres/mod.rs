@@ -70,6 +70,7 @@ use super::schema::Versions;
 use super::schema::{Dialect, TableNames, is_schema_mismatch};
 use super::versions::{Decision, Transaction, empty_counter};
 use super::{Identifier, TableOptions, payload, to_bigint};
+use crate::adapters::sql::row::Purpose;
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read, Ttl};
@@ -301,12 +302,16 @@ impl PostgresTable {
         self.info().is_durable
     }
 
-    pub(super) async fn entry(&self, key: &Key) -> Result<Option<(Entry, Shape)>> {
+    pub(super) async fn entry(
+        &self,
+        key: &Key,
+        purpose: Purpose,
+    ) -> Result<Option<(Entry, Shape)>> {
         let build_query = |table: &TableInfo| {
             Ok(Query::read(table.statements.entry.clone(), key_and_clock(table, key, None)?))
         };
         let (table, answer) = self.run_query(build_query).await?;
-        rows::to_entry(&table, key, &answer.rows)
+        rows::to_entry(&table, key, &answer.rows, purpose)
     }
 
     pub(super) async fn has(&self, key: &Key, time: Option<UnixMillis>) -> Result<bool> {

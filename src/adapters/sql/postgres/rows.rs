@@ -11,9 +11,8 @@ use super::connection::{column, to_deadline};
 use super::describe::TableInfo;
 use super::scan::Scan;
 use super::statements::{PAGE_PAYLOADS_BYTES_MAX, PayloadType, end_of};
-use crate::adapters::sql::payload;
 use crate::adapters::sql::range::KeyRange;
-use crate::adapters::sql::row;
+use crate::adapters::sql::row::{self, Purpose};
 use crate::adapters::sql::versions::to_version;
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
@@ -28,8 +27,9 @@ pub(super) fn to_entry(
     table: &TableInfo,
     key: &Key,
     rows: &[Row],
+    purpose: Purpose,
 ) -> Result<Option<(Entry, Shape)>> {
-    rows.first().map(|row| entry_at(table, key.clone(), row, 0)).transpose()
+    rows.first().map(|row| entry_at(table, key.clone(), row, 0, purpose)).transpose()
 }
 
 /// Creates the query for a page of the entries that the caller may read.
@@ -85,7 +85,7 @@ pub(super) fn to_page(table: &TableInfo, query: &ListQuery, rows: &[Row]) -> Res
             break;
         }
         let key = Key::new(column(row, KEY_COLUMN)?)?;
-        let entry = entry_at(table, key, row, PAYLOAD_COLUMN)?;
+        let entry = entry_at(table, key, row, PAYLOAD_COLUMN, Purpose::Read)?;
         room.take(&entry);
         page_bytes += row::add_to_page(&table.names, &mut page, entry)?;
     }
@@ -95,10 +95,16 @@ pub(super) fn to_page(table: &TableInfo, query: &ListQuery, rows: &[Row]) -> Res
 }
 
 /// Builds an entry from the columns that start at `index`: payload, its length, deadline, epoch, revision.
-fn entry_at(table: &TableInfo, key: Key, row: &Row, index: usize) -> Result<(Entry, Shape)> {
+fn entry_at(
+    table: &TableInfo,
+    key: Key,
+    row: &Row,
+    index: usize,
+    purpose: Purpose,
+) -> Result<(Entry, Shape)> {
     let kind = table.payload_type.json_column();
     let value = match read_payload(table.payload_type, row, index)? {
-        Some(payload) => payload::decode_column(payload, kind),
+        Some(payload) => row::decode(payload, kind, purpose),
         None => Err(missing_payload_error(column(row, index + 1)?)),
     };
     let deadline = to_deadline(column(row, index + 2)?);

@@ -12,7 +12,8 @@
 use rusqlite::Connection;
 
 use crate::adapters::json::payload::{self, JsonColumn};
-use crate::core::types::error::Result;
+use crate::adapters::sql::row::{self, Purpose};
+use crate::core::types::error::{ErrorKind, Result};
 use crate::core::types::limits::PAYLOAD_BYTES_MAX;
 use crate::core::types::value::{Shape, Value};
 
@@ -32,13 +33,20 @@ pub(super) fn pad_if_ambiguous(mut text: Vec<u8>) -> Vec<u8> {
 ///
 /// # Errors
 /// `INTERNAL` if the payload is neither JSON text nor JSONB, or is not a valid value.
-pub(super) fn decode(connection: &Connection, payload: &[u8]) -> Result<(Value, Shape)> {
-    payload::decode_column(payload, JsonColumn::Text).or_else(|error| {
-        match jsonb_to_text(connection, payload) {
-            Some(text) => payload::decode_column(text.as_bytes(), JsonColumn::Text),
-            None => Err(error),
+/// `INVALID` if an update would change one of its numbers.
+pub(super) fn decode(
+    connection: &Connection,
+    payload: &[u8],
+    purpose: Purpose,
+) -> Result<(Value, Shape)> {
+    match row::decode(payload, JsonColumn::Text, purpose) {
+        // Any other error is about valid JSON text.
+        Err(error) if error.kind() == ErrorKind::Internal => {
+            let text = jsonb_to_text(connection, payload).ok_or(error)?;
+            row::decode(text.as_bytes(), JsonColumn::Text, purpose)
         }
-    })
+        result => result,
+    }
 }
 
 /// Returns the text that [`decode`] would parse for a BLOB, without parsing most of them.

@@ -53,6 +53,7 @@ use super::schema::Versions;
 use super::schema::{Dialect, KeyLimit, TableNames, is_schema_mismatch};
 use super::versions::{Decision, Transaction, empty_counter};
 use super::{TableOptions, payload};
+use crate::adapters::sql::row::Purpose;
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read, Ttl};
@@ -320,8 +321,13 @@ impl SqliteTable {
         self.database.is_durable()
     }
 
-    pub(super) async fn entry(&self, key: &Key) -> Result<Option<(Entry, Shape)>> {
-        self.read(key, reader::entry).await
+    pub(super) async fn entry(
+        &self,
+        key: &Key,
+        purpose: Purpose,
+    ) -> Result<Option<(Entry, Shape)>> {
+        self.read(key, move |connection, table, key| reader::entry(connection, table, key, purpose))
+            .await
     }
 
     pub(super) async fn has(&self, key: &Key, time: Option<UnixMillis>) -> Result<bool> {

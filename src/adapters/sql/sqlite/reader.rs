@@ -9,8 +9,9 @@ use rusqlite::{Connection, Row};
 use super::failure::Failure;
 use super::jsonb;
 use super::statements::TableInfo;
-use crate::adapters::json::payload::{self, JsonColumn};
+use crate::adapters::json::payload::JsonColumn;
 use crate::adapters::sql::range::KeyRange;
+use crate::adapters::sql::row::Purpose;
 use crate::adapters::sql::versions::to_version;
 use crate::adapters::sql::{from_bigint, row};
 use crate::core::policy::Rights;
@@ -26,10 +27,11 @@ pub(super) fn entry(
     connection: &Connection,
     table: &TableInfo,
     key: &Key,
+    purpose: Purpose,
 ) -> Result<Option<(Entry, Shape)>, Failure> {
     let mut statement = connection.prepare_cached(&table.statements.entry)?;
     let mut rows = statement.query((key.as_str(), table.clock.time_override_ms()))?;
-    rows.next()?.map(|row| entry_at(connection, table, key.clone(), row, 0)).transpose()
+    rows.next()?.map(|row| entry_at(connection, table, key.clone(), row, 0, purpose)).transpose()
 }
 
 /// Builds an entry from the columns that start at `index`: payload, deadline, epoch and revision.
@@ -39,8 +41,9 @@ fn entry_at(
     key: Key,
     row: &Row<'_>,
     index: usize,
+    purpose: Purpose,
 ) -> Result<(Entry, Shape), Failure> {
-    let value = to_value(connection, row.get_ref(index)?);
+    let value = to_value(connection, row.get_ref(index)?, purpose);
     let deadline = to_deadline(row.get_ref(index + 1)?);
     let version = to_version(row.get(index + 2)?, row.get(index + 3)?)?;
     Ok(row::to_entry(&table.names, key, value, deadline, version)?)
@@ -92,7 +95,7 @@ pub(super) fn list(
             page.found.has_more = true;
             break;
         }
-        let entry = entry_at(connection, table, key, row, 1)?;
+        let entry = entry_at(connection, table, key, row, 1, Purpose::Read)?;
         room.take(&entry);
         bytes += row::add_to_page(&table.names, &mut page, entry)?;
     }
@@ -107,10 +110,14 @@ pub(super) fn to_key(table: &TableInfo, key: ValueRef<'_>) -> Option<Key> {
     Key::from_bytes(bytes).ok().filter(|key| table.key_limit.admits(key.as_str()))
 }
 
-fn to_value(connection: &Connection, payload: ValueRef<'_>) -> Result<(Value, Shape)> {
+fn to_value(
+    connection: &Connection,
+    payload: ValueRef<'_>,
+    purpose: Purpose,
+) -> Result<(Value, Shape)> {
     match payload {
-        ValueRef::Blob(bytes) => jsonb::decode(connection, bytes),
-        ValueRef::Text(bytes) => payload::decode_column(bytes, JsonColumn::Text),
+        ValueRef::Blob(bytes) => jsonb::decode(connection, bytes, purpose),
+        ValueRef::Text(bytes) => row::decode(bytes, JsonColumn::Text, purpose),
         ValueRef::Integer(integer) => Ok((Value::Integer(integer), Shape::Implied)),
         ValueRef::Real(float) => Ok((Value::Float(float), Shape::Implied)),
         ValueRef::Null => Err(null_payload_error()),

@@ -10,7 +10,7 @@ use super::namespace_rows::{self, NamespaceKey};
 use super::statements::TableInfo;
 use super::{reader, transaction, writer};
 use crate::adapters::sql::schema::{Dialect, KeyLimit};
-use crate::adapters::sql::{Identifier, SqlClock, TableNames, Transaction, Versions};
+use crate::adapters::sql::{Identifier, Purpose, SqlClock, TableNames, Transaction, Versions};
 use crate::core::kv_api::{Range, Record};
 use crate::core::policy::Rights;
 use crate::core::types::clock::{ManualClock, UnixMillis};
@@ -68,7 +68,7 @@ fn check_store(connection: &Connection, table: &Arc<TableInfo>) {
         assert_few_steps(connection, &[&sql.upsert, &sql.upsert_ttl, &sql.delete]);
     }
 
-    assert!(matches!(reader::entry(connection, table, &key), Ok(None)));
+    assert!(matches!(reader::entry(connection, table, &key, Purpose::Read), Ok(None)));
     assert!(matches!(reader::has(connection, table, &key, None), Ok(false)));
     for (prefix, cursor) in [("", ""), ("", "session:5"), ("session:", "")] {
         let query = ListQuery::new().prefix(prefix).after(cursor).limit(50);
