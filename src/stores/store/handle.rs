@@ -503,6 +503,13 @@ impl StoreHandle {
         Ok(key)
     }
 
+    /// Works like [`read`](Self::read), but fails if writing the value back would change what is stored.
+    pub(super) async fn read_for_update(&self, key: &Key) -> Result<Read<Option<Entry>>> {
+        let store = self.store()?;
+        self.check_key_permission(Permission::KeyGet, key)?;
+        store.read_for_update(key).await
+    }
+
     /// Returns the store without the checks of this handle.
     pub(super) fn unchecked(&self) -> &Arc<dyn Store> {
         &self.shared.store

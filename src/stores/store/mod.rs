@@ -205,6 +205,12 @@ pub trait Store: Send + Sync {
         self.entry(key).await.map(Read::new)
     }
 
+    /// Works like [`Store::read`], but fails if writing the value back would change what is stored.
+    #[doc(hidden)]
+    async fn read_for_update(&self, key: &Key) -> Result<Read<Option<Entry>>> {
+        self.read(key).await
+    }
+
     /// Returns one page like [`Store::list`], with its shapes and the position of the read.
     async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
         self.list(query, rights).await.map(Read::new)

@@ -17,7 +17,7 @@ use super::{Backend, Consistency, Info, Store, unsupported};
 #[cfg(feature = "node")]
 use crate::adapters::sql::moment::Moment;
 use crate::adapters::sql::{
-    Database, Identifier, SqlClock, Table, TableNames, TableOptions, Transaction, Versions,
+    Database, Identifier, Purpose, SqlClock, Table, TableNames, TableOptions, Transaction, Versions,
 };
 use crate::core::kv::SessionStamp;
 use crate::core::policy::Rights;
@@ -215,6 +215,13 @@ impl SqlStore {
         self.database.open_table_with(&self.options, self.versions.as_ref()).await
     }
 
+    async fn read_for(&self, purpose: Purpose, key: &Key) -> Result<Read<Option<Entry>>> {
+        match self.existing_table().await? {
+            Some(table) => Ok(Read::of_entry(table.shaped_entry(key, purpose).await?, None)),
+            None => Ok(Read::default()),
+        }
+    }
+
     /// Returns the table, and opens it at first use. Concurrent callers share one attempt.
     async fn get_or_open_table(&self, if_missing: IfMissing) -> Result<Option<&Table>> {
         if let Some(table) = self.table.get() {
@@ -297,10 +304,11 @@ impl Store for SqlStore {
     }
 
     async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
-        match self.existing_table().await? {
-            Some(table) => Ok(Read::of_entry(table.shaped_entry(key).await?, None)),
-            None => Ok(Read::default()),
-        }
+        self.read_for(Purpose::Read, key).await
+    }
+
+    async fn read_for_update(&self, key: &Key) -> Result<Read<Option<Entry>>> {
+        self.read_for(Purpose::Update, key).await
     }
 
     async fn has(&self, key: &Key) -> Result<bool> {

@@ -258,7 +258,7 @@ impl Update {
         loop {
             self.progress().attempt_start = self.deadline.map(|_| Instant::now());
             self.announce_retries();
-            let result = self.store.read(self.key.as_str()).await;
+            let result = self.store.read_for_update(&self.key).await;
             trace("reads", result.as_ref().map(|it| it.found.as_ref()));
             match result {
                 Ok(read) => {

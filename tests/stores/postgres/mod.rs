@@ -30,6 +30,9 @@ mod habits;
 #[path = "../sqlite/listing.rs"]
 mod listing;
 mod pooler;
+#[allow(clippy::duplicate_mod, reason = "these tests run on both databases")]
+#[path = "../sqlite/rounding.rs"]
+mod rounding;
 mod scale;
 mod silence;
 mod sockets;

@@ -18,6 +18,7 @@ mod faults;
 mod foreign;
 mod jsonb;
 mod listing;
+mod rounding;
 mod table;
 mod versions;
 mod writes;
