@@ -390,3 +390,24 @@ func TestUpdateKeepsWhatItsTypeCannotHold(t *testing.T) {
 	expectUpdate(t, `{"a":null,"b":1.0}`, func(it *map[string]any) { delete(*it, "a") }, `{"b":1.0}`)
 	expectUpdate(t, `{"old":1}`, func(it *migrated) { it.N++ }, `{"N":2}`)
 }
+
+func TestUpdateDoesNotGuessWhichItemHasChanged(t *testing.T) {
+	type member struct {
+		ID   int `json:",omitempty"`
+		Name string
+	}
+	rename := func(members *[]member) { (*members)[0].Name = "eve" }
+	expectUpdate(t, `[{"name":"ann"}]`, rename, `[{"name":"eve"}]`)
+	expectUpdate(t, `[{"admin":true,"id":1,"name":"ann"}]`, rename, `[{"admin":true,"id":1,"name":"eve"}]`)
+
+	const stored = `[{"admin":true,"name":"ann"}]`
+	_, store := open(t, "app:cache")
+	check(store.Set(ctx, "k", json.RawMessage(stored)))
+	_, err := plimsoll.Update(ctx, store, "k", func([]member, bool) ([]member, error) { return []member{{Name: "eve"}}, nil })
+	if err == nil || !strings.Contains(err.Error(), "(item.admin)") {
+		t.Errorf("got %v, want an error that names the hidden member", err)
+	}
+	if got := string(must(store.Entry(ctx, "k")).Value); got != stored {
+		t.Errorf("got %s, want %s", got, stored)
+	}
+}

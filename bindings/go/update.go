@@ -18,7 +18,8 @@ import (
 // meanwhile, and its error ends the update without a write. The entry keeps its deadline, unless there is a [TTL];
 // [InitialTTL] sets that of a new entry. Without a deadline in the context, retries end after 30 seconds.
 //
-// What change leaves alone stays as it is stored, including the members that T lacks.
+// What change leaves alone stays as it is stored, including the members that T lacks. A list item keeps them if
+// its members in T are unchanged, or its id is. If change may have either edited or replaced such an item, Update fails.
 func Update[T any](ctx context.Context, s *Store, key string, change func(old T, found bool) (T, error), options ...Option) (T, error) {
 	var none T
 	timeout := 30 * time.Second

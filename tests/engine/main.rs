@@ -47,4 +47,6 @@ mod storage_mutants;
 mod storage_runs;
 #[cfg(feature = "serde")]
 mod typed_values;
+#[cfg(all(feature = "serde", feature = "store"))]
+mod update_items;
 mod value_properties;

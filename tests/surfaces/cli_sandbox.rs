@@ -131,6 +131,15 @@ fn update_keeps_the_nulls_and_kinds_of_tables_wherever_they_move() {
         ("{'a':[{'x':null}],'b':[]}", "d.b[1] = table.remove(d.a)", "{'a':[],'b':[{'x':null}]}"),
         ("{'a':[1,null],'b':{'x':1,'y':null}}", "d.a, d.b = {}, {}", "{'a':[],'b':{}}"),
         ("{'a':1,'b':null}", "d = {a = 2, old = d}", "{'a':2,'b':null,'old':{'a':1,'b':null}}"),
+        (
+            "[{'a':1,'b':null}]",
+            "d[1].a = 2 table.insert(d, 1, {a = 1})",
+            "[{'a':1},{'a':2,'b':null}]",
+        ),
+        ("[{'b':null,'id':1}]", "d[1] = {id = 1, a = 2}", "[{'a':2,'b':null,'id':1}]"),
+        ("[[{'b':null}],[]]", "d[2][1], d[1][1] = d[1][1], {a = 2}", "[[{'a':2}],[{'b':null}]]"),
+        // The new table may be an edited copy or another item, so the update fails.
+        ("[{'a':1,'b':null}]", "d[1] = {a = 2}", "[{'a':1,'b':null}]"),
     ] {
         program::run(
             &folder,

@@ -435,6 +435,7 @@ struct plimsoll_error_t *plimsoll_update_write(const struct plimsoll_update_t *u
 // Returns what an update should write, if the program's own types hold only a part of the `stored` JSON.
 //
 // `before` and `after` are the JSON of the program's object. Where they agree, the result is as `stored`.
+// Fails with `INVALID` if a list item with parts that the object lacks may have been either edited or replaced.
 struct plimsoll_error_t *plimsoll_update_merge(const char *stored,
                                                const char *before,
                                                const char *after,

@@ -90,6 +90,7 @@ pub extern "C" fn plimsoll_update_write(
 /// Returns what an update should write, if the program's own types hold only a part of the `stored` JSON.
 ///
 /// `before` and `after` are the JSON of the program's object. Where they agree, the result is as `stored`.
+/// Fails with `INVALID` if a list item with parts that the object lacks may have been either edited or replaced.
 #[unsafe(no_mangle)]
 pub extern "C" fn plimsoll_update_merge(
     stored: Text,
@@ -100,7 +101,7 @@ pub extern "C" fn plimsoll_update_merge(
     Call::Write.guard(|_| {
         let slot = Slot::required(merged)?;
         let (value, shape) =
-            merge_documents(&stored.document()?, Some(&before.document()?), &after.document()?);
+            merge_documents(&stored.document()?, &before.document()?, &after.document()?)?;
         let json = payload::encode_shaped(&value, &shape)?;
         slot.fill(|arena| plimsoll_report_t { json: arena.text(json) });
         Ok(())

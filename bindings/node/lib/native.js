@@ -33,7 +33,7 @@
  *
  * @typedef {{ next(id: number): Wait, position(): string | null, close(): void }} Watch
  * @typedef {{ token(): number, isHeld(): boolean, startRelease(): void, release(id: number): void }} Lock
- * @typedef {{ read(id: number): Wait, write(id: number, payload: Payload, stored?: Payload): void, end(): void }} Update
+ * @typedef {{ read(id: number): Wait, write(id: number, payload: Payload, moves: string, stored?: Payload): void, end(): void }} Update
  *
  * @typedef {{ VALUE_BYTES_MAX: number, VALUE_DEPTH_MAX: number, IGNORED_CONFIG: string }} Constants
  */

@@ -4,6 +4,7 @@ const { call, expectReply, read, toError } = require("./calls.js");
 const check = require("./checks.js");
 const { PlimsollError, invalid } = require("./error.js");
 const { Lock } = require("./lock.js");
+const { encodeMoves, tablesOf } = require("./moves.js");
 const { decode, decodeEntry, encode } = require("./values.js");
 const { Watch } = require("./watch.js");
 
@@ -122,13 +123,16 @@ class Store {
     try {
       for (;;) {
         const seen = await withOutcome(() => call((id) => update.read(id)));
+        const old = decode(seen?.value ?? fallback);
+        const before = tablesOf(old);
         // An error of the function belongs to the caller, and stays as it is.
-        const value = await change(decode(seen?.value ?? fallback));
+        const value = await change(old);
         const written = await withOutcome(() => {
           if (value === undefined) throw invalid("the function of the update has returned nothing; return the new value");
           const payload = encode(value);
+          const moves = encodeMoves(before, tablesOf(value));
           // Only `resolve` answers with an entry.
-          return send((id) => update.write(id, payload, seen?.value), (it) => (it === true ? [decode(payload)] : it && decodeEntry(it, payload)));
+          return send((id) => update.write(id, payload, moves, seen?.value), (it) => (it === true ? [decode(payload)] : it && decodeEntry(it, payload)));
         });
         if (written) return written[0];
       }

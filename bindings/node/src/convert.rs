@@ -10,7 +10,7 @@ use plimsoll::entry::{
 use plimsoll::error::{Error, Result};
 use plimsoll::json::payload;
 use plimsoll::store::{Info, ResolvedWrite};
-use plimsoll::value::Table;
+use plimsoll::value::{Moves, Table, TableKey};
 use plimsoll_bindings::condition;
 use serde_json::{Value as Json, json};
 
@@ -149,4 +149,18 @@ pub fn error(error: &Error) -> Json {
         "retryable": error.retryable(),
         "details": String::from_utf8_lossy(details.as_deref().unwrap_or(b"{}")),
     })
+}
+
+/// Parses the text that `encodeMoves` in `lib/moves.js` writes.
+pub fn moves(json: &str) -> Result<Moves> {
+    type Places = Vec<(usize, Json)>;
+    let (stored, new, same): (Places, Places, Vec<(usize, usize)>) = serde_json::from_str(json)
+        .map_err(|error| Error::internal(format!("the moves of an update: {error}")))?;
+    let place = |(parent, key): (usize, Json)| match key.as_i64() {
+        Some(position) => (parent, TableKey::Integer(position)),
+        None => (parent, TableKey::from(key.as_str().unwrap_or_default())),
+    };
+    let stored = stored.into_iter().map(place).collect();
+    let new = new.into_iter().map(place).collect();
+    Ok(Moves { stored, new, same })
 }

@@ -19,7 +19,7 @@ use plimsoll::entry::{ListQuery, Operation, Shapes, Ttl, Version};
 use plimsoll::error::{Error, Outcome};
 use plimsoll::limits;
 use plimsoll::store::{self, LockOptions, StoreHandle, UpdateOptions, WatchQuery};
-use plimsoll::value::merge_documents;
+use plimsoll::value::merge_moved;
 use plimsoll_bindings::{SharedWatch, Source, duration, set_hook};
 use serde_json::json;
 
@@ -364,14 +364,15 @@ impl Update {
     /// Answers with true if the payload is written, and false if the update has to read again.
     ///
     /// `stored` is the payload that the update has read, whose whole floats JavaScript takes for integers.
+    /// `moves` comes from `lib/moves.js`.
     #[napi(catch_unwind)]
-    pub fn write(&self, id: i64, payload: Payload, stored: Option<Payload>) {
+    pub fn write(&self, id: i64, payload: Payload, moves: String, stored: Option<Payload>) {
         let (payload, stored) = (Received::new(payload), stored.map(Received::new));
         let update = Arc::clone(&self.update);
         self.link.call(id).run_json(async move {
             let mut new = payload.decode()?;
             if let Some(stored) = stored {
-                new = merge_documents(&stored.decode()?, None, &new);
+                new = merge_moved(&stored.decode()?, &new, &convert::moves(&moves)?)?;
             }
             Ok(update.write(new.0, &new.1).await?.is_some().into())
         });

@@ -22,6 +22,22 @@ test("update keeps the whole floats that it does not change", async (t) => {
   assert.equal(cli("get").trim(), '{"a":1.0,"b":[2.0,null],"n":1}');
 });
 
+test("update gives a list item only its own whole floats", async (t) => {
+  const { store } = await openStore(t, "app:deployments");
+  /** @type {(verb: string, ...rest: string[]) => string} */
+  const cli = (verb, ...rest) => String(execFileSync(String(process.env.PLIMSOLL), [verb, "app:deployments", "k", ...rest, "--json"]));
+  cli("set", '[{"n":1,"x":1.0},{"n":1,"x":1}]');
+  await store.update("k", (items) => {
+    items[0].n = 2;
+    return items.reverse();
+  });
+  assert.equal(cli("get").trim(), '[{"n":1,"x":1},{"n":2,"x":1.0}]');
+
+  const replacing = store.update("k", ([first]) => [first, { n: 3, x: 1 }]);
+  await assert.rejects(replacing, { kind: "Invalid", outcome: "none", message: /item\.x/ });
+  assert.equal(cli("get").trim(), '[{"n":1,"x":1},{"n":2,"x":1.0}]');
+});
+
 test("failed update writes nothing and frees its key", async (t) => {
   const { store } = await openStore(t);
   await assert.rejects(store.update("k", () => Promise.reject(new RangeError())), RangeError);

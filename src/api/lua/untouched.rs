@@ -3,15 +3,13 @@
 //! The tables that the function gets are numbered. So each keeps its nulls and its kind wherever the
 //! function moves it, and none needs a metatable.
 
-use std::collections::BTreeMap;
-use std::ptr;
-
 use mlua::{AnyUserData, Lua, Table, Value as LuaValue};
 
+use super::call_error::CallError;
 use super::memory::{self, CallMemory};
 use super::{integers, value};
 use crate::core::types::footprint;
-use crate::core::types::value::merge::{Document, Part, Sight};
+use crate::core::types::value::merge::{Document, Identities, Part, Sight};
 use crate::core::types::value::{Encoded, Shape, Value};
 
 /// Returns the record of a read: its `value`, the `stored` document, and under each table of the value its number.
@@ -36,15 +34,16 @@ pub(super) fn restore(
     returned: &LuaValue,
     new: Value,
     memory: &mut CallMemory<'_>,
-) -> mlua::Result<Document> {
+) -> Result<Document, CallError> {
     let Some(stored) = record.raw_get::<Option<AnyUserData>>("stored")? else {
         return Ok((new, Shape::Implied));
     };
     let stored = stored.take::<Encoded>()?;
     let (value, shape) = (stored.decode(), stored.shape());
     memory.add(footprint::of_value(&value) + footprint::of_shape(&shape))?;
-    let (stored, mut tables, mut origins) =
-        (Part::new(&value, &shape), Vec::new(), BTreeMap::new());
+    let stored = Part::new(&value, &shape);
+    let mut tables = Vec::new();
+    let mut identities = Identities::default();
     collect_tables(stored, &mut tables);
     for_each_table(&new, returned, &mut |copy, table| {
         if let Some(number) = record.raw_get::<Option<usize>>(table)? {
@@ -53,17 +52,16 @@ pub(super) fn restore(
             if std::mem::replace(is_used, true) {
                 memory.add(footprint::of_shape(origin.shape))?;
             }
-            origins.insert(ptr::from_ref(copy), *origin);
+            identities.add(copy, *origin);
         }
         Ok(())
     })?;
-    let origin = |copy: &Value| origins.get(&ptr::from_ref(copy)).copied();
     let sight = Sight {
         has_one_number_type: integers::has_only_floats(),
-        origin: Some(&origin),
+        identities: Some(&identities),
         ..Sight::default()
     };
-    Ok(sight.merge(stored, Part::plain(&value), Part::plain(&new)))
+    Ok(sight.merge(stored, Part::plain(&value), Part::plain(&new))?)
 }
 
 /// Visits each table of a value, together with its twin in Lua.

@@ -82,7 +82,8 @@ impl StoreHandle {
 
     /// Changes a value of the type `T` like [`StoreHandle::update`], and returns the new one.
     ///
-    /// Members that `T` lacks stay in the stored document.
+    /// Members that `T` lacks stay in the stored document. A list item keeps them if its fields in `T`
+    /// are unchanged, or its field `id` is.
     ///
     /// # Errors
     /// Those of [`StoreHandle::update`], [`StoreHandle::get_as`] and [`StoreHandle::set_as`].
@@ -101,7 +102,7 @@ impl StoreHandle {
                 return Ok((new, Shape::Implied));
             };
             let reread = |value: &Value| to_value(&from_value::<T>(value).ok()?).ok();
-            Ok(merge_typed(Part::new(&value, &shape), &seen, &new, reread))
+            merge_typed(Part::new(&value, &shape), &seen, &new, reread)
         };
         self.update_document(key, options, typed).await?;
         Ok(last.expect("the function has run"))

@@ -97,6 +97,7 @@ impl StoreHandle {
     /// - The error of `change`, after which nothing is written.
     /// - At the timeout: `TIMEOUT` if others were always faster, or else the last error of the store.
     /// - An error with the outcome `unknown` if the store can't find out whether the write has happened.
+    /// - `INVALID` if `change` may have either edited or replaced a list item with parts that it can't see.
     /// - `INVALID` if the store lacks conditional writes; the other errors of [`put`](Self::put).
     pub async fn update(
         &self,
@@ -109,11 +110,11 @@ impl StoreHandle {
             let Some((value, shape)) = stored else { return Ok((new, Shape::Implied)) };
             // This checks the depth, on which the merge relies.
             Encoded::new(&new)?;
-            Ok(Sight::default().merge(
+            Sight::default().merge(
                 Part::new(&value, &shape),
                 Part::plain(&value),
                 Part::plain(&new),
-            ))
+            )
         };
         self.update_document(key, options, change).await
     }

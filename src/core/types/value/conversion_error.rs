@@ -26,6 +26,7 @@ impl ConversionError {
         Self { problem: problem.into(), path: Vec::new(), limit: None }
     }
 
+    #[cfg(any(feature = "lua-api", feature = "serde"))]
     pub(crate) fn over_limit(problem: String, limit: usize) -> Self {
         Self { limit: Some(limit), ..Self::new(problem) }
     }

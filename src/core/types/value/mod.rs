@@ -11,7 +11,7 @@
 
 #[cfg(feature = "store")]
 pub(crate) mod builder;
-#[cfg(any(feature = "lua-api", feature = "serde"))]
+#[cfg(any(feature = "lua-api", feature = "serde", feature = "store"))]
 mod conversion_error;
 pub(crate) mod document;
 pub mod encoding;
@@ -22,12 +22,12 @@ pub(crate) mod shape;
 mod typed;
 
 pub use crate::core::types::value_types::{Table, TableKey, Value};
-#[cfg(any(feature = "lua-api", feature = "serde"))]
+#[cfg(any(feature = "lua-api", feature = "serde", feature = "store"))]
 pub(crate) use conversion_error::ConversionError;
 pub use encoding::Encoded;
 #[cfg(feature = "store")]
 #[doc(hidden)]
-pub use merge::merge_documents;
+pub use merge::{Moves, merge_documents, merge_moved};
 pub use shape::Shape;
 #[cfg(all(feature = "serde", feature = "store"))]
 pub(crate) use typed::to_storable_value;

@@ -1,101 +1,218 @@
 //! Recognizes the items of a list after a function has inserted, removed, sorted or changed some.
 //!
-//! Each old item continues as at most one new item. The first rule that applies decides:
-//! 1. The items are equal, and at the same distance from the start or the end of an unchanged stretch.
-//! 2. The items are equal.
-//! 3. The items share the most members that no other item has, such as an id.
-//! 4. The items follow the same item.
+//! A new item continues an old one only if that is certain. The first rule that applies decides:
+//! 1. The language knows that they are one table.
+//! 2. They look the same. Among several such items, their order or their stored form must settle it.
+//! 3. They have the same `id`, and no other remaining item has it.
+//!
+//! A position proves nothing. The remaining items may have been edited or replaced, so they are
+//! written as they are, unless an [`Outline`] shows that an edit would have kept more.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ptr;
 
-use super::Part;
+use super::outline::Outline;
+use super::{Merged, Old, Part, Result, Sight};
 use crate::core::types::value::TableKey;
 
-/// Fingerprints, each with the index of an item.
-type Index = BTreeSet<(u64, usize)>;
-
-struct Pairs {
-    /// For each new item, the index of the old one.
-    origins: Vec<Option<usize>>,
-    is_taken: Vec<bool>,
+/// The indexes of the old and the new items that have one content, or one id.
+#[derive(Default)]
+struct Group {
+    old: Vec<usize>,
+    new: Vec<usize>,
 }
 
-impl Pairs {
-    fn offer(&mut self, new: usize, old: usize) {
-        if self.origins[new].is_none() && self.is_taken.get(old) == Some(&false) {
-            (self.origins[new], self.is_taken[old]) = (Some(old), true);
-        }
-    }
-
-    /// Returns the old item that a new one is, unless it has moved away from its predecessor.
-    fn expected(&self, new: usize) -> usize {
-        new.checked_sub(1).and_then(|it| self.origins[it]).map_or(new, |old| old + 1)
-    }
+/// Numbers the distinct contents of a list, so that items compare in constant time.
+struct Looks {
+    groups: Vec<Group>,
+    /// For each old item, the index of its group.
+    old: Vec<usize>,
+    new: Vec<usize>,
 }
 
-/// Returns for each new item the index of the old item that it continues.
-pub(super) fn origins(
-    old: &[(TableKey, Part<'_>)],
-    new: &[(TableKey, Part<'_>)],
-) -> Vec<Option<usize>> {
-    let mut pairs = Pairs { origins: vec![None; new.len()], is_taken: vec![false; old.len()] };
-    let [before, after] =
-        [old, new].map(|items| Vec::from_iter(items.iter().map(|it| it.1.fingerprint())));
-
-    for at in 0..old.len().min(new.len()) {
-        if before[at] == after[at] {
-            pairs.offer(at, at);
-        } else if old.len() != new.len() {
-            break;
-        }
-    }
-    let from_the_end = (0..new.len()).rev().zip((0..old.len()).rev());
-    for (new, old) in from_the_end.take_while(|(new, old)| after[*new] == before[*old]) {
-        pairs.offer(new, old);
-    }
-
-    let mut free = Index::new();
-    free.extend(before.into_iter().zip(0..).filter(|(_, at): &(u64, usize)| !pairs.is_taken[*at]));
-    for (at, print) in after.into_iter().enumerate() {
-        let equal = owners(&free, print).next();
-        if let (None, Some(old)) = (pairs.origins[at], equal) {
-            free.remove(&(print, old));
-            pairs.offer(at, old);
-        }
-    }
-
-    if !free.is_empty() {
-        pair_by_members(&mut pairs, old, new);
-    }
-    (0..new.len()).for_each(|at| pairs.offer(at, pairs.expected(at)));
-    pairs.origins
-}
-
-fn pair_by_members(pairs: &mut Pairs, old: &[(TableKey, Part<'_>)], new: &[(TableKey, Part<'_>)]) {
-    let [before, after] = [old, new].map(|items| {
-        let mut index = Index::new();
-        for (at, (_, item)) in items.iter().enumerate() {
-            index.extend(item.member_prints().into_iter().map(|print| (print, at)));
-        }
-        index
-    });
-    let mut votes = vec![0_usize; old.len()];
-    for (at, (_, item)) in new.iter().enumerate() {
-        let is_unique =
-            |print: &u64| [&before, &after].iter().all(|it| owners(it, *print).nth(1).is_none());
-        let shared = item.member_prints().into_iter().filter(is_unique);
-        let candidates = shared.filter_map(|print| owners(&before, print).next());
-        let candidates = Vec::from_iter(candidates.filter(|old| !pairs.is_taken[*old]));
-        candidates.iter().for_each(|old| votes[*old] += 1);
-        if let Some(old) =
-            candidates.iter().max_by_key(|old| (votes[**old], **old == pairs.expected(at)))
-        {
-            pairs.offer(at, *old);
-        }
-        candidates.iter().for_each(|old| votes[*old] = 0);
+impl Looks {
+    fn new(sight: Sight<'_>, old: &[Old<'_>], new: &[Part<'_>]) -> Self {
+        let mut numbers = BTreeMap::new();
+        let mut number = |item: Part<'_>| {
+            let next = numbers.len();
+            *numbers.entry(item.content(sight.has_one_number_type)).or_insert(next)
+        };
+        let old = Vec::from_iter(old.iter().map(|item| number(item.seen)));
+        let new = Vec::from_iter(new.iter().map(|item| number(*item)));
+        let mut groups = Vec::from_iter(numbers.values().map(|_| Group::default()));
+        old.iter().enumerate().for_each(|(at, look)| groups[*look].old.push(at));
+        new.iter().enumerate().for_each(|(at, look)| groups[*look].new.push(at));
+        Self { groups, old, new }
     }
 }
 
-fn owners(index: &Index, print: u64) -> impl Iterator<Item = usize> {
-    index.range((print, 0)..=(print, usize::MAX)).map(|(_, at)| *at)
+/// Returns the first places at which `whole` has all of `part` in order, or None if it has not.
+fn places_in(whole: &[usize], part: impl Iterator<Item = usize>) -> Option<Vec<usize>> {
+    let mut places = 0..whole.len();
+    part.map(|look| places.find(|at| whole[*at] == look)).collect()
+}
+
+impl<'a> Sight<'a> {
+    /// Merges those members of `new` whose key is a position.
+    pub(super) fn items(self, list: Old<'a>, new: Part<'a>) -> Result<BTreeMap<TableKey, Merged>> {
+        let mut merged = BTreeMap::new();
+        let mut tracked = BTreeSet::new();
+        let mut keys = Vec::new();
+        let mut after = Vec::new();
+        for (key, item) in new.items() {
+            if let Some(stored) = self.origin(item) {
+                tracked.insert(stored.value.map(ptr::from_ref));
+                let item = self.part(None, item).map_err(|error| error.at(&key))?;
+                merged.insert(key, item);
+            } else {
+                keys.push(key);
+                after.push(item);
+            }
+        }
+        let mut before = self.old_items(list)?;
+        before.retain(|old| !tracked.contains(&old.stored.value.map(ptr::from_ref)));
+
+        let origins = self.origins(&before, &after);
+        let remaining = if origins.contains(&None) {
+            Remaining::new(self, unmatched(&origins, before.len()).map(|at| before[at]))?
+        } else {
+            Remaining::default()
+        };
+        for ((key, item), origin) in keys.into_iter().zip(after).zip(origins) {
+            let item = match origin {
+                Some(at) => self.part(Some(before[at]), item),
+                None => {
+                    remaining.candidates_for(self, item).check(self, item)?;
+                    remaining.all.write(self, item)
+                }
+            };
+            let item = item.map_err(|error| error.at(&key))?;
+            merged.insert(key, item);
+        }
+        Ok(merged)
+    }
+
+    /// Returns for each new item the index of the old item that it certainly is.
+    fn origins(self, old: &[Old<'_>], new: &[Part<'_>]) -> Vec<Option<usize>> {
+        let looks = Looks::new(self, old, new);
+        let places_among_additions = places_in(&looks.new, looks.old.iter().copied());
+        let mut origins = vec![None; new.len()];
+        let mut paired_by_order = Vec::new();
+        for group in &looks.groups {
+            let Some(first) = group.old.first().map(|at| old[*at]) else { continue };
+            let pairs = group.new.iter().zip(&group.old);
+            let are_interchangeable = group.old.iter().all(|at| old[*at].stored == first.stored);
+            if are_interchangeable && group.new.len() <= group.old.len() {
+                pairs.for_each(|(new, old)| origins[*new] = Some(*old));
+            } else if are_interchangeable && first.stored.table().is_none() {
+                // A number or string has no identity, so each copy of it is stored alike.
+                group.new.iter().for_each(|new| origins[*new] = Some(group.old[0]));
+            } else if let Some(places) = &places_among_additions {
+                group.old.iter().for_each(|old| origins[places[*old]] = Some(*old));
+            } else if group.new.len() == group.old.len() {
+                pairs.for_each(|(new, old)| origins[*new] = Some(*old));
+                paired_by_order.extend(&group.new);
+            }
+        }
+
+        let mut ids: BTreeMap<Vec<u8>, Group> = BTreeMap::new();
+        for at in unmatched(&origins, old.len()) {
+            if let Some(id) = self.stored_id(old[at]) {
+                ids.entry(id).or_default().old.push(at);
+            }
+        }
+        for at in (0..new.len()).filter(|at| origins[*at].is_none()) {
+            if let Some(id) = self.id(new[at]) {
+                ids.entry(id).or_default().new.push(at);
+            }
+        }
+        for group in ids.values() {
+            if let ([old], [new]) = (&group.old[..], &group.new[..]) {
+                origins[*new] = Some(*old);
+            }
+        }
+
+        // A function that has moved any item may also have exchanged those that look the same.
+        let staying = origins.iter().flatten().map(|old| looks.old[*old]);
+        if places_in(&looks.old, staying).is_none() {
+            paired_by_order.into_iter().for_each(|new: usize| origins[new] = None);
+        }
+        origins
+    }
+
+    /// Returns the name and the value of an item's id. Go writes a field without a tag in upper case.
+    fn id_member(self, item: Part<'_>) -> Option<(TableKey, Part<'_>)> {
+        let names: &[&str] =
+            if self.is_typed && self.has_shapes { &["id", "ID", "Id"] } else { &["id"] };
+        names.iter().find_map(|name| {
+            let key = TableKey::from(*name);
+            let id = item.get(&key).filter(|id| id.value.is_some())?;
+            Some((key, id))
+        })
+    }
+
+    fn id(self, item: Part<'_>) -> Option<Vec<u8>> {
+        self.id_member(item).map(|(_, id)| id.content(self.has_one_number_type))
+    }
+
+    /// A default that the type has filled in is no id, because a new item gets it too.
+    fn stored_id(self, item: Old<'_>) -> Option<Vec<u8>> {
+        self.id_member(item.stored).and_then(|_| self.id(item.seen))
+    }
+
+    /// Returns the members that an item has beside its id, or None if it has no others.
+    fn beside_id(self, item: Part<'_>) -> Option<Vec<(TableKey, Vec<u8>)>> {
+        let (id, _) = self.id_member(item)?;
+        let others = item.members().into_iter().filter(|(key, _)| *key != id);
+        let others = others.map(|(key, member)| (key, member.content(self.has_one_number_type)));
+        Some(Vec::from_iter(others)).filter(|others| !others.is_empty())
+    }
+}
+
+/// Returns the indexes of the old items that no new item continues.
+fn unmatched(origins: &[Option<usize>], old_count: usize) -> impl Iterator<Item = usize> + use<> {
+    let mut is_matched = vec![false; old_count];
+    origins.iter().flatten().for_each(|old| is_matched[*old] = true);
+    (0..old_count).filter(move |at| !is_matched[*at])
+}
+
+/// The old items that no new item certainly continues.
+#[derive(Default)]
+struct Remaining {
+    all: Outline,
+    without_id: Outline,
+    /// Ids of the items that have hidden parts, and what these items have beside their ids.
+    ids: BTreeSet<Vec<u8>>,
+    beside_ids: BTreeSet<Vec<(TableKey, Vec<u8>)>>,
+}
+
+impl Remaining {
+    fn new<'a>(sight: Sight<'a>, items: impl Iterator<Item = Old<'a>>) -> Result<Self> {
+        let mut remaining = Self::default();
+        for item in items {
+            remaining.all.add(sight, item)?;
+            let Some(id) = sight.stored_id(item) else {
+                remaining.without_id.add(sight, item)?;
+                continue;
+            };
+            let mut own = Outline::default();
+            own.add(sight, item)?;
+            if own.has_hidden_parts() {
+                remaining.ids.insert(id);
+                remaining.beside_ids.extend(sight.beside_id(item.seen));
+            }
+        }
+        Ok(remaining)
+    }
+
+    /// Returns the outline of the old items that the function may have edited to get a new one.
+    ///
+    /// Items with different ids are different items. But if only the id differs, the function may
+    /// have renumbered the item.
+    fn candidates_for(&self, sight: Sight<'_>, item: Part<'_>) -> &Outline {
+        let has_new_id = sight.id(item).is_some_and(|id| !self.ids.contains(&id));
+        let may_be_renumbered =
+            || sight.beside_id(item).is_some_and(|others| self.beside_ids.contains(&others));
+        if has_new_id && !may_be_renumbered() { &self.without_id } else { &self.all }
+    }
 }

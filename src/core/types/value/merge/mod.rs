@@ -6,20 +6,26 @@
 //!
 //! **Invariant:** where the seen and the new document agree, the result is the stored document.
 //! Elsewhere it has the new value. Members are matched by name, and the items of a list by [`items`].
+//! If the result depends on a match that is not certain, the merge fails.
 
+mod identities;
 mod items;
+mod outline;
 mod part;
+mod reordered;
 
 use std::collections::BTreeMap;
 
 use super::shape::implies_list;
-use super::{Shape, Table, TableKey, Value};
+use super::{ConversionError, Shape, Table, TableKey, Value};
+use crate::core::types::error::Error;
+pub(crate) use identities::Identities;
+pub use identities::Moves;
 pub(crate) use part::Part;
 
 pub(crate) type Document = (Value, Shape);
 
-/// Returns the stored table that a new table is, in a language whose tables have an identity.
-pub(crate) type Origin<'a> = &'a dyn Fn(&Value) -> Option<Part<'a>>;
+type Result<T, E = ConversionError> = std::result::Result<T, E>;
 
 /// What a language sees of a document. The default is that of [`Value`].
 #[derive(Clone, Copy, Default)]
@@ -29,23 +35,41 @@ pub(crate) struct Sight<'a> {
     pub has_one_number_type: bool,
     /// True if the document has passed through a type of the program.
     pub is_typed: bool,
-    pub origin: Option<Origin<'a>>,
+    /// Set in a language whose tables have an identity.
+    pub identities: Option<&'a Identities<'a>>,
     /// If set, all that the type holds is written anew, and this selects the other members that stay.
     pub rewrite: Option<&'a dyn Fn(&TableKey) -> bool>,
 }
 
-/// Merges for a language that writes JSON. `seen` is None if it loses only the types of numbers.
-#[must_use]
-pub fn merge_documents(stored: &Document, seen: Option<&Document>, new: &Document) -> Document {
+/// Merges for a type of a language that writes JSON.
+///
+/// # Errors
+/// `INVALID` if list items with hidden parts can't be told apart.
+pub fn merge_documents(
+    stored: &Document,
+    seen: &Document,
+    new: &Document,
+) -> Result<Document, Error> {
+    let sight =
+        Sight { has_shapes: true, has_one_number_type: true, is_typed: true, ..Sight::default() };
+    let [stored, seen, new] = [stored, seen, new].map(|(value, shape)| Part::new(value, shape));
+    sight.merge(stored, seen, new)
+}
+
+/// Merges for JavaScript, which loses only the types of numbers.
+///
+/// # Errors
+/// Those of [`merge_documents`].
+pub fn merge_moved(stored: &Document, new: &Document, moves: &Moves) -> Result<Document, Error> {
+    let identities = moves.identities(stored, new);
     let sight = Sight {
         has_shapes: true,
         has_one_number_type: true,
-        is_typed: seen.is_some(),
+        identities: Some(&identities),
         ..Sight::default()
     };
-    let [stored, seen, new] =
-        [stored, seen.unwrap_or(stored), new].map(|it| Part::new(&it.0, &it.1));
-    sight.merge(stored, seen, new)
+    let [stored, new] = [stored, new].map(|(value, shape)| Part::new(value, shape));
+    sight.merge(stored, stored, new)
 }
 
 /// Merges for a Rust type. `reread` passes a value through that type.
@@ -58,7 +82,7 @@ pub(crate) fn merge_typed(
     seen: &Value,
     new: &Value,
     reread: impl Fn(&Value) -> Option<Value>,
-) -> Document {
+) -> Result<Document, Error> {
     use std::cell::RefCell;
     use std::collections::BTreeSet;
 
@@ -71,19 +95,19 @@ pub(crate) fn merge_typed(
     };
     let meaning = |value: &Value| reread(value).map(|it| Part::plain(&it).fingerprint());
     let is_faithful = |(value, _): &Document| value == new || meaning(value) == meaning(new);
-    let exact = merge(None);
+    let exact = merge(None)?;
     if is_faithful(&exact) {
-        return exact;
+        return Ok(exact);
     }
     let (unseen, mut kept) = (RefCell::new(BTreeSet::new()), BTreeSet::new());
     merge(Some(&|name| {
         unseen.borrow_mut().insert(name.clone());
         false
-    }));
+    }))?;
     // A type that reads one value in different ways, as with the time of day, shows no conflict.
     let is_erratic = meaning(new) != meaning(new);
     for name in unseen.into_inner() {
-        if is_erratic || is_faithful(&merge(Some(&|it| *it == name || kept.contains(it)))) {
+        if is_erratic || is_faithful(&merge(Some(&|it| *it == name || kept.contains(it)))?) {
             kept.insert(name);
         }
     }
@@ -127,24 +151,31 @@ impl Members {
 
 impl<'a> Sight<'a> {
     /// Returns the document that an update writes. `new` must be within the limit on depth.
-    pub fn merge(self, stored: Part<'a>, seen: Part<'a>, new: Part<'a>) -> Document {
-        let (value, shape) = self.part(Some(Old { stored, seen }), new);
-        (value.expect("a whole document is not null"), shape)
+    pub fn merge(self, stored: Part<'a>, seen: Part<'a>, new: Part<'a>) -> Result<Document, Error> {
+        let merged = self.part(Some(Old { stored, seen }), new);
+        let (value, shape) = merged.map_err(|error| error.into_error("value"))?;
+        Ok((value.expect("a whole document is not null"), shape))
     }
 
-    fn part(self, old: Option<Old<'a>>, new: Part<'a>) -> Merged {
-        let origin = self.origin.zip(new.value).and_then(|(origin, value)| origin(value));
-        let old = origin
-            .map(|stored| Old { stored, seen: Part { shape: &Shape::Implied, ..stored } })
-            .or(old);
+    /// Returns the stored table that a new table is, if the language knows it.
+    fn origin(self, new: Part<'_>) -> Option<Part<'a>> {
+        self.identities?.origin(new)
+    }
+
+    fn part(self, old: Option<Old<'a>>, new: Part<'a>) -> Result<Merged> {
+        let origin = self.origin(new);
+        let as_seen = |stored: Part<'a>| {
+            if self.has_shapes { stored } else { Part { shape: &Shape::Implied, ..stored } }
+        };
+        let old = origin.map(|stored| Old { stored, seen: as_seen(stored) }).or(old);
         if let Some(old) = old.filter(|old| self.is_untouched(*old, new)) {
-            return copy(old.stored);
+            return Ok(copy(old.stored));
         }
         if new.table().is_none() {
             let stays_bytes = !self.has_shapes
                 && new.value.is_some_and(|it| it.as_str().is_some())
                 && old.is_some_and(|old| *old.stored.shape == Shape::Bytes);
-            return copy(if stays_bytes { Part { shape: &Shape::Bytes, ..new } } else { new });
+            return Ok(copy(if stays_bytes { Part { shape: &Shape::Bytes, ..new } } else { new }));
         }
         let Some(old) = old.filter(|old| old.stored.table().and(old.seen.table()).is_some()) else {
             return self.new_table(new);
@@ -152,7 +183,7 @@ impl<'a> Sight<'a> {
         let is_same = origin.is_some();
         match old.stored.is_list() {
             true if self.has_shapes && !new.is_list() => self.new_table(new),
-            true => self.list(old, new, is_same).unwrap_or_else(|| self.map(old, new, is_same)),
+            true => self.list(old, new, is_same),
             false
                 if new.is_list() && (self.has_shapes || !has_positions(old.stored)) && !is_same =>
             {
@@ -167,14 +198,12 @@ impl<'a> Sight<'a> {
             return stored.value == new.value;
         }
         match (seen.value, new.value) {
-            (Some(Value::Float(float)), Some(Value::Integer(integer))) => {
-                self.has_one_number_type
-                    && float.to_bits() == (*integer as f64).to_bits()
-                    && *float as i128 == i128::from(*integer)
+            (Some(Value::Float(_)), Some(Value::Integer(integer))) => {
+                self.has_one_number_type && part::whole_number(seen) == Some(*integer)
             }
             // Inner tables that look alike may have changed places.
             (Some(Value::Table(_)), _)
-                if self.origin.is_some() && *stored.shape != Shape::Implied =>
+                if self.identities.is_some() && *stored.shape != Shape::Implied =>
             {
                 false
             }
@@ -183,37 +212,44 @@ impl<'a> Sight<'a> {
     }
 
     /// Copies a table that continues no stored one. Its inner tables may still do so.
-    fn new_table(self, new: Part<'a>) -> Merged {
+    fn new_table(self, new: Part<'a>) -> Result<Merged> {
         let mut members = Members::default();
         for (key, member) in new.members() {
-            members.add(key, self.part(None, member));
+            let merged = self.part(None, member).map_err(|error| error.at(&key))?;
+            members.add(key, merged);
         }
-        members.finish(new.is_list())
+        Ok(members.finish(new.is_list()))
     }
 
     /// `is_same` says that `new` is known to be the very table that the function has got.
-    fn map(self, Old { stored, seen }: Old<'a>, new: Part<'a>, is_same: bool) -> Merged {
+    fn map(self, old: Old<'a>, new: Part<'a>, is_same: bool) -> Result<Merged> {
+        let Old { stored, seen } = old;
+        // The items of a list that has got a named member may still have moved.
+        let mut items = if stored.is_list() { self.items(old, new)? } else { BTreeMap::new() };
         let mut unseen = stored.members();
         unseen.retain(|(key, _)| seen.get(key).is_none() && new.get(key).is_none());
         let (mut members, mut shares_a_name) = (Members::default(), false);
         for (key, member) in new.members() {
             let name = self.stored_name(stored, &mut unseen, &key);
             shares_a_name |= stored.get(&name).is_some();
-            match (stored.get(&name), seen.get(&key)) {
-                (Some(stored), Some(seen)) => {
-                    members.add(name, self.part(Some(Old { stored, seen }), member))
-                }
-                // The type has filled in a default.
-                (None, Some(seen)) if seen == member && self.rewrite.is_none() => {}
-                _ => members.add(name, self.part(None, member)),
+            if let Some(item) = items.remove(&key) {
+                members.add(key, item);
+                continue;
             }
+            let old = match (stored.get(&name), seen.get(&key)) {
+                (Some(stored), Some(seen)) => Some(Old { stored, seen }),
+                // The type has filled in a default.
+                (None, Some(seen)) if seen == member && self.rewrite.is_none() => continue,
+                _ => None,
+            };
+            members.add(name, self.part(old, member).map_err(|error| error.at(&key))?);
         }
         for (removed, _) in seen.members().iter().filter(|(key, _)| new.get(key).is_none()) {
             self.stored_name(stored, &mut unseen, removed);
         }
 
         // A table that has nothing in common with the old one replaces it, nulls included.
-        let is_emptied = self.origin.is_none() && new.table().is_some_and(Table::is_empty);
+        let is_emptied = self.identities.is_none() && new.table().is_some_and(Table::is_empty);
         if is_same
             || self.is_typed
             || shares_a_name
@@ -229,7 +265,7 @@ impl<'a> Sight<'a> {
         let has_only_items = members.shapes.values().all(|it| *it != Shape::Null);
         // A table with gaps is a map only for that reason, and a list again when they are closed.
         let is_marked_as_map = stored.table().is_some_and(implies_list);
-        members.finish(new.is_list() && has_only_items && !is_marked_as_map)
+        Ok(members.finish(new.is_list() && has_only_items && !is_marked_as_map))
     }
 
     /// Returns the name under which a member is stored, and removes it from `unseen`. Go ignores its case.
@@ -250,21 +286,21 @@ impl<'a> Sight<'a> {
         key.clone()
     }
 
-    /// Returns None if the new table has a key that is no position.
-    fn list(self, Old { stored, seen }: Old<'a>, new: Part<'a>, is_same: bool) -> Option<Merged> {
+    /// Merges a stored list. It becomes a map if the new table has a key that is no position.
+    fn list(self, old: Old<'a>, new: Part<'a>, is_same: bool) -> Result<Merged> {
+        let Old { stored, seen } = old;
         let (before, after) = (seen.members(), new.members());
-        let (mut length, stored_length) = (last_position(&after)?, stored.members().len());
+        let Some(mut length) = last_position(&after) else { return self.map(old, new, is_same) };
+        let stored_length = stored.members().len();
         let gaps = length - after.len();
         // Without shapes, a null is a gap. A table without nulls that gets a gap may well be a map of numbers.
-        let gaps_max = if stored.table()?.len() < stored_length { stored_length } else { 0 };
+        let has_nulls = stored.table().is_some_and(|table| table.len() < stored_length);
+        let gaps_max = if has_nulls { stored_length } else { 0 };
         let is_list = gaps <= gaps_max;
 
         let mut members = Members::default();
-        for (origin, (key, item)) in items::origins(&before, &after).into_iter().zip(after) {
-            let old = origin.and_then(|at| {
-                Some(Old { stored: stored.get(&before[at].0)?, seen: before[at].1 })
-            });
-            members.add(key, self.part(old, item));
+        for (key, item) in self.items(old, new)? {
+            members.add(key, item);
         }
         if is_list && !self.has_shapes {
             let key = |position: usize| TableKey::Integer(position as i64);
@@ -280,7 +316,7 @@ impl<'a> Sight<'a> {
                 }
             }
         }
-        Some(members.finish(is_list))
+        Ok(members.finish(is_list))
     }
 }
 
