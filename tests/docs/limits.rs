@@ -114,6 +114,7 @@ fn constants_of_members_and_tools() -> BTreeMap<&'static str, u128> {
         CLIENT_REQUESTS_MAX,
         CLIENT_WATCHES_MAX,
         CLIENT_BACKUPS_MAX,
+        CLIENT_SCANS_MAX,
         HTTP_CONNECTIONS_MAX,
         HTTP_CONNECTION_MS_MAX,
         HTTP_PROBE_MS_MAX,

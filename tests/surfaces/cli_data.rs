@@ -1,5 +1,7 @@
 //! Tests the commands that save, check and move the data of the built-in stores.
 
+mod moments;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Child;

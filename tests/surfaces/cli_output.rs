@@ -129,13 +129,17 @@ fn on_terminal(folder: &TempDir, arguments: &[&str]) -> String {
 }
 
 #[test]
-fn move_to_a_store_with_locks_mentions_fencing_tokens() {
+fn import_mentions_fencing_tokens_that_it_cannot_raise() {
     let folder = TempDir::new().unwrap();
-    for (target, has_locks) in [("app:deployments", true), ("app:records", false)] {
-        for command in [["copy", "app:cache", target], ["import", target, "/dev/null"]] {
-            assert_eq!(on_terminal(&folder, &command).contains("fencing tokens"), has_locks);
-            assert!(on_terminal(&folder, &[command[0], "--help"]).contains("--tokens-above"));
-        }
+    // Only the first import founds the folder. The last store has no locks.
+    for (target, is_mentioned) in
+        [("app:deployments", false), ("app:deployments", true), ("app:records", false)]
+    {
+        let output = on_terminal(&folder, &["import", target, "/dev/null"]);
+        assert_eq!(output.contains("fencing tokens"), is_mentioned, "{output}");
+    }
+    for command in ["copy", "import"] {
+        assert!(on_terminal(&folder, &[command, "--help"]).contains("fencing tokens"));
     }
 }
 

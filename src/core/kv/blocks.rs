@@ -54,6 +54,19 @@ impl Blocks {
         Some(&block.entries[block.position(key)?])
     }
 
+    /// Returns the entries whose memory `other` does not share.
+    #[cfg(feature = "node")]
+    pub fn not_shared_with<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Packed> {
+        let changed_blocks = self.by_start.iter().filter(|(start, block)| {
+            !other.by_start.get(*start).is_some_and(|theirs| Arc::ptr_eq(block, theirs))
+        });
+        changed_blocks.flat_map(|(_, block)| &block.entries).filter(|entry| {
+            // An entry contains its key, so equal addresses mean the same entry.
+            let key = entry.key_bytes();
+            !other.get(key).is_some_and(|theirs| std::ptr::eq(key, theirs.key_bytes()))
+        })
+    }
+
     /// Stores an entry, and returns the one that had its key.
     pub fn insert(&mut self, entry: Packed) -> Option<Packed> {
         if self.by_start.is_empty() {

@@ -112,6 +112,12 @@ impl Entries {
         self.map.range(Bound::Unbounded)
     }
 
+    /// Returns the estimated memory of the entries that `other` does not share, in bytes.
+    #[cfg(feature = "node")]
+    pub fn bytes_not_shared_with(&self, other: &Self) -> u64 {
+        self.map.not_shared_with(&other.map).map(Packed::data_bytes).sum()
+    }
+
     /// Returns the keys of expired entries, sorted by deadline, then by key.
     pub fn expired(&self, now: UnixMillis) -> impl Iterator<Item = &QualifiedKey> {
         let expired = self.by_deadline.iter().take_while(move |(deadline, _)| *deadline <= now);

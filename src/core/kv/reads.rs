@@ -136,6 +136,12 @@ impl StateMachine {
         self.entries.range(start).filter(move |it| it.is_live(now)).map(Packed::key_text)
     }
 
+    /// Returns the memory that this copy takes beside a later state, as the quota counts it.
+    #[cfg(feature = "node")]
+    pub(crate) fn bytes_not_shared_with(&self, later: &Self) -> u64 {
+        self.entries.bytes_not_shared_with(&later.entries)
+    }
+
     /// Returns the changes after a revision, oldest first.
     ///
     /// Returns None if some of them are no longer in memory. A watcher then has to read all entries.

@@ -190,8 +190,8 @@ impl StateMachine {
         Self { epoch, switched_at, sessions: Sessions::default(), history, ..self }
     }
 
-    /// Lets a state machine that was just restored continue after a greater revision.
-    #[cfg(feature = "node")]
+    /// Lets a state machine that was just created or restored continue after a greater revision.
+    #[cfg(feature = "raft")]
     pub(crate) fn skip_to_revision(&mut self, revision: u64) {
         self.revision = self.revision.max(revision);
         self.history = History::starting_after(self.revision);

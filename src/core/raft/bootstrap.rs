@@ -77,6 +77,8 @@ pub struct Bootstrap {
     pub(crate) address_count: usize,
     /// Monotonic time in milliseconds since which this node has seen enough founders.
     enough_since_ms: Option<u64>,
+    /// Revision at which the cluster starts if this node is its only founder.
+    first_revision: u64,
 }
 
 /// State that a node must make durable before its bootstrap continues or ends.
@@ -201,7 +203,14 @@ impl Bootstrap {
             has_ended: false,
             address_count: 0,
             enough_since_ms: None,
+            first_revision: 0,
         }
+    }
+
+    /// Lets a cluster that this node founds alone start at a revision, so that its tokens are greater.
+    #[cfg(feature = "node")]
+    pub(crate) fn with_first_revision(self, first_revision: u64) -> Self {
+        Self { first_revision, ..self }
     }
 
     /// Adds or updates a peer. This node sends a [`Hello`] to each peer at every tick.
@@ -310,8 +319,9 @@ impl Bootstrap {
         }
 
         // Each founder builds the first snapshot from the agreement alone, so they all start with
-        // the same state.
-        let (meta, snapshot) = agreement.first_snapshot();
+        // the same state. Only a sole founder can add to it.
+        let revision = if agreement.founders.len() == 1 { self.first_revision } else { 0 };
+        let (meta, snapshot) = agreement.first_snapshot(revision);
         Some((self.identity.as_member_of(agreement.cluster), meta, snapshot))
     }
 

@@ -19,7 +19,7 @@
 
 use bytes::Bytes;
 
-use super::state::{MEMBER_BYTES_MIN, first_snapshot, read_member, write_member};
+use super::state::{MEMBER_BYTES_MIN, first_snapshot_at, read_member, write_member};
 use super::{ClusterId, Member, RaftId};
 use crate::core::kv::{FIRST_FORMAT, NEWEST_FORMAT};
 use crate::core::storage::SnapshotMeta;
@@ -135,9 +135,9 @@ impl Identity {
 
 impl BootstrapAgreement {
     /// Returns the snapshot from which all initial members of the new cluster start.
-    pub(super) fn first_snapshot(&self) -> (SnapshotMeta, Bytes) {
+    pub(super) fn first_snapshot(&self, revision: u64) -> (SnapshotMeta, Bytes) {
         let Self { cluster, epoch, at: start_time, founders } = self;
-        first_snapshot(*cluster, *epoch, *start_time, founders)
+        first_snapshot_at(revision, *cluster, *epoch, *start_time, founders)
     }
 
     pub(super) fn write(&self, writer: &mut Writer) {

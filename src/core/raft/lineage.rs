@@ -5,8 +5,8 @@
 
 use super::ClusterId;
 
-/// Revision that only a restore reaches.
-pub(super) const RESTORED_REVISION: u64 = 100_000_000_000_000;
+/// Revision that only a restore reaches, or a folder that an import has founded.
+pub(crate) const RESTORED_REVISION: u64 = 100_000_000_000_000;
 
 /// A cluster, and a revision that it has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -195,10 +195,22 @@ pub fn first_snapshot(
     start_time: UnixMillis,
     founders: &[Member],
 ) -> (SnapshotMeta, Bytes) {
+    first_snapshot_at(0, cluster, epoch, start_time, founders)
+}
+
+/// Works like [`first_snapshot`], for a cluster whose first change follows `revision`.
+pub(super) fn first_snapshot_at(
+    revision: u64,
+    cluster: ClusterId,
+    epoch: u64,
+    start_time: UnixMillis,
+    founders: &[Member],
+) -> (SnapshotMeta, Bytes) {
     assert!(!founders.is_empty(), "a cluster needs at least one founding member");
 
     // The state machine's clock ("log time") starts at `start_time`. The epoch is its random id.
-    let empty_machine = StateMachine::with_log_time(epoch, start_time);
+    let mut empty_machine = StateMachine::with_log_time(epoch, start_time);
+    empty_machine.skip_to_revision(revision);
     let state =
         SnapshotState::for_new_cluster(cluster, FIRST_INDEX, FIRST_TERM, founders, empty_machine);
     (state.meta(), state.encode())

@@ -424,6 +424,9 @@ pub const CLIENT_WATCH_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of simultaneous backups of a node by clients. Further backups fail.
 pub const CLIENT_BACKUPS_MAX: usize = 2;
 
+/// Maximum number of exports and copies for which a node keeps a moment. Further ones wait briefly.
+pub const CLIENT_SCANS_MAX: usize = 4;
+
 /// Size of the part of a backup in one message, in bytes.
 pub const BACKUP_CHUNK_BYTES: usize = 256 << 10;
 

@@ -173,7 +173,7 @@ impl std::fmt::Debug for Backup {
 }
 
 /// Connects to the only node, or to one of several that reaches the leader.
-async fn connect_to_any(client: &Client, deadline: Instant) -> Result<Connection> {
+pub(super) async fn connect_to_any(client: &Client, deadline: Instant) -> Result<Connection> {
     let (dialer, options) = (&client.shared.dialer, &client.shared.dialer.options);
     if options.addresses.is_empty() {
         return Err(Error::unavailable("the client has no address of a node"));

@@ -24,6 +24,8 @@ mod path_test;
 mod pending;
 mod position_recorder;
 mod replicas;
+#[cfg(feature = "store")]
+mod scan;
 mod search;
 mod watch;
 
@@ -60,6 +62,8 @@ pub(crate) use direct::with_one_blocking_read;
 pub(crate) use own_cluster::ask_for_status;
 use pending::{CompletedRequest, ResponseSender};
 pub use position_recorder::{OperationPosition, PositionRecorder};
+#[cfg(feature = "store")]
+pub(crate) use scan::{RemoteMoment, RemotePages, ScannedPage};
 pub use watch::ClientWatch;
 
 /// Time limit of one attempt to connect.

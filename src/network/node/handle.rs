@@ -24,7 +24,7 @@ use super::options::NodeOptions;
 use super::presence::Presences;
 use super::receipts::SlowLinks;
 use super::replica_driver::CrdtHandle;
-use crate::core::types::limits::{CLIENT_BACKUPS_MAX, NODE_INBOX_MAX, crossed};
+use crate::core::types::limits::{CLIENT_BACKUPS_MAX, CLIENT_SCANS_MAX, NODE_INBOX_MAX, crossed};
 
 const PANICKED: &str = "it has panicked";
 
@@ -47,6 +47,8 @@ pub struct NodeHandle {
     pub(super) metrics: Arc<Metrics>,
     /// Limits how many backups the node sends to all clients at the same time.
     pub(super) backup_permits: Arc<Semaphore>,
+    /// Limits how many moments the node keeps for the scans of all clients.
+    pub(super) scan_permits: Arc<Semaphore>,
     pub(super) direct_reads: Arc<DirectReads>,
     pub(super) slow_links: SlowLinks,
     pub(super) presences: Arc<Presences>,
@@ -141,6 +143,7 @@ impl NodeHandle {
             slow_links: SlowLinks::default(),
             timing_ms: [options.raft.clock_bound_ms, options.raft.election_ms()],
             backup_permits: Arc::new(Semaphore::new(CLIENT_BACKUPS_MAX)),
+            scan_permits: Arc::new(Semaphore::new(CLIENT_SCANS_MAX)),
         }
     }
 

@@ -32,6 +32,9 @@ pub struct NodeOptions {
     pub bootstrap_expect: usize,
     /// True if the node may be a founder of a new cluster, false if it only joins an existing one.
     pub may_found: bool,
+    /// Revision at which a cluster starts if this node founds it alone.
+    #[doc(hidden)]
+    pub first_revision: u64,
     /// True if the leader is allowed to make this node a voter.
     pub is_eligible: bool,
     /// Failure domain of the node, such as a data center.
@@ -175,6 +178,7 @@ impl NodeOptions {
             bootstrap_expect: 1, // Number of nodes needed to create the cluster.
             may_found: true,     // May create a cluster.
             is_eligible: true,   // May vote.
+            first_revision: 0,
             failure_domain: None,
             voters_max: VOTERS_MAX_DEFAULT,
             standbys_max: STANDBYS_MAX_DEFAULT,

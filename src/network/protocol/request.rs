@@ -34,6 +34,7 @@ const REPLICA_BACKUP: u8 = 11;
 const SETTLE: u8 = 12;
 const STORES: u8 = 13;
 const HAS_WRITES_OF: u8 = 14;
+const PAGE_OF_MOMENT: u8 = 15;
 
 /// Minimum encoded size of a membership change, in bytes.
 const CHANGE_BYTES_MIN: usize = 9;
@@ -84,6 +85,10 @@ pub enum ClientRequest {
     ///
     /// An older node closes the connection, so this request needs a connection of its own.
     HasWritesOf(RaftId),
+    /// Request for a page of the state at the first such request of the connection.
+    ///
+    /// An older node closes the connection.
+    PageOfMoment(Keyspace, ListQuery),
 }
 
 /// Kind of read from the state machine.
@@ -176,6 +181,10 @@ impl ClientRequest {
                 writer.byte(HAS_WRITES_OF);
                 writer.fixed(member.0);
             }
+            Self::PageOfMoment(keyspace, query) => {
+                writer.byte(PAGE_OF_MOMENT);
+                write_page_query(writer, keyspace, query);
+            }
             Self::Backup => writer.byte(BACKUP),
             Self::ReplicaBackup => writer.byte(REPLICA_BACKUP),
             Self::Settle => writer.byte(SETTLE),
@@ -210,6 +219,10 @@ impl ClientRequest {
             CHANGE_MEMBERS => Self::Change(decode_member_changes(reader)?),
             TRANSFER_LEADERSHIP => Self::Transfer(RaftId::read(reader)?),
             HAS_WRITES_OF => Self::HasWritesOf(RaftId::read(reader)?),
+            PAGE_OF_MOMENT => {
+                let (keyspace, query) = read_page_query(reader)?;
+                Self::PageOfMoment(keyspace, query)
+            }
             BACKUP => Self::Backup,
             REPLICA_BACKUP => Self::ReplicaBackup,
             SETTLE => Self::Settle,

@@ -114,6 +114,7 @@ fn client_frames() -> Vec<(&'static str, ClientFrame)> {
         ("open session", request(ClientRequest::Write(Command::new(Action::OpenSession)))),
         ("record", request(ClientRequest::Read(Read::Record(key("k"))))),
         ("has", request(ClientRequest::Read(Read::Has(key("k"))))),
+        ("page of moment", request(ClientRequest::PageOfMoment(keyspace(), query.clone()))),
         ("page", request(ClientRequest::Read(Read::Page(keyspace(), query)))),
         ("has with position", request(ClientRequest::ReadWithPosition(Read::Has(key("k"))))),
         ("watch", request(watch(after))),

@@ -49,6 +49,8 @@ pub(super) struct Sharing<'a> {
     pub is_host: bool,
     /// The only folders in which the node may start, or None for any.
     pub known: Option<&'a KnownFolders>,
+    /// Revision at which the Raft stores start, if the folders are new.
+    pub first_revision: u64,
 }
 
 impl RunningNode {
@@ -66,7 +68,8 @@ impl RunningNode {
     ) -> Result<Result<Self>> {
         // Check everything before the first change on disk, so that a failed start leaves nothing behind.
         reject_unsupported_eviction(options)?;
-        let node_options = node_options(options, entries)?;
+        let mut node_options = node_options(options, entries)?;
+        node_options.first_revision = sharing.map_or(0, |sharing| sharing.first_revision);
         let folders = NodeFolders::new(options);
         check_may_start(&folders.raft_dir)?;
         folders.check_no_data_is_left_behind()?;

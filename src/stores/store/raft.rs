@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use super::paging::{list_remotely, page_from};
 use super::read_ahead::ReadAhead;
+use super::scan::MachineScan;
 use super::state_machine::{
     entry_from_put_reply, list_readable, opened_session, rejection_error,
     repeatable_transaction_results, to_operation_result, to_put_write, to_transaction,
@@ -24,7 +25,7 @@ use super::state_machine::{
 use super::wall_time::WithDeadlines;
 use super::watch::{ChangeSource, NextChange};
 use super::watch_cursor::{WatchCursor, WatchFilter, closed_error};
-use super::{Backend, Consistency, Info, ResolvedWrite, Store, Watch, WatchQuery};
+use super::{Backend, Consistency, Info, ResolvedWrite, Scan, Store, Watch, WatchQuery};
 use crate::core::kv::{
     Action, Command, CommandResult, MachinePage, QualifiedKey, Record, SessionId, SessionStamp,
     StateMachine, Write, WriteResult,
@@ -39,7 +40,7 @@ use crate::core::types::entry::{
 use crate::core::types::error::{Cause, Error, Outcome, Result};
 use crate::core::types::keyspace::Keyspace;
 use crate::core::types::value::{Shape, Value};
-use crate::network::client::{Client, ClientWatch};
+use crate::network::client::{Client, ClientWatch, RemoteMoment, RemotePages, ScannedPage};
 use crate::network::cluster::{ClusterAccess, ClusterSession};
 use crate::network::node::{GaugeGuard, Health, NodeHandle, PublishedState};
 
@@ -256,6 +257,28 @@ impl Store for RaftStore {
             }
         };
         Ok(self.in_wall_time(page?))
+    }
+
+    async fn scan(&self, query: &ListQuery, rights: &Rights) -> Result<Box<dyn Scan>> {
+        let machine = match self.session.access() {
+            ClusterAccess::Node(node) => read_current_state_machine(node).await?,
+            ClusterAccess::Client(client) => {
+                match client.scan(&self.keyspace, query, TIMEOUT).await? {
+                    RemoteMoment::Machine(machine) => *machine,
+                    RemoteMoment::Pages(pages) => {
+                        return Ok(Box::new(RemoteScan { pages, rights: rights.clone() }));
+                    }
+                }
+            }
+        };
+        Ok(Box::new(MachineScan {
+            now: machine.log_time(),
+            machine,
+            keyspace: self.keyspace.clone(),
+            query: Some(query.clone()),
+            rights: rights.clone(),
+            lag_ms: self.lag_ms(),
+        }))
     }
 
     async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
@@ -493,6 +516,28 @@ impl ChangeSource for RemoteChangeSource {
 
     fn shapes(&self) -> Shapes {
         self.filter.shapes()
+    }
+}
+
+/// Scan of a remote node, which does not know the caller's rights.
+struct RemoteScan {
+    pages: RemotePages,
+    rights: Rights,
+}
+
+#[async_trait]
+impl Scan for RemoteScan {
+    async fn next(&mut self) -> Result<Option<Read<Vec<Entry>>>> {
+        let Some(ScannedPage { page, position, lag_ms }) = self.pages.next().await? else {
+            return Ok(None);
+        };
+        let mut read = Read::new(Page::default());
+        for (key, record) in page.items.iter().filter(|(key, _)| self.rights.may_read(key.key())) {
+            let (entry, shape) = record_to_entry(key.to_key(), record);
+            read.push(entry, shape);
+        }
+        let Read { found, shapes, .. } = read.in_wall_time(|| lag_ms);
+        Ok(Some(Read { found: found.items, position, shapes }))
     }
 }
 

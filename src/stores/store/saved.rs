@@ -3,10 +3,11 @@
 //! The data is a copy from one moment, so another process can run the node meanwhile. Entries
 //! expire as they would if the reader started the node now.
 
-use super::RawWallClock;
 use super::crdt::{self, replica_value_to_entry};
+use super::scan::MachineScan;
 use super::state_machine::{list_on_blocking_thread, list_readable, to_entry};
 use super::wall_time::WithDeadlines as _;
+use super::{Backend, RawWallClock, Scan, unsupported};
 use crate::core::crdt::Replica;
 use crate::core::kv::{KeyRef, PageQuery, QualifiedKey, StateMachine};
 use crate::core::policy::Rights;
@@ -59,6 +60,17 @@ impl SavedStore {
                 Ok(Read::of_entry(entry, None))
             }
         }
+    }
+
+    /// Starts a scan of the unexpired entries that the caller may read.
+    pub(crate) fn scan(self, query: &ListQuery, rights: &Rights) -> Result<Box<dyn Scan>> {
+        let Self::Raft(machine, keyspace) = self else {
+            return Err(unsupported(Backend::KvCrdt, "scans"));
+        };
+        let (now, lag_ms) = LeaderClock::resume(&machine, RawWallClock.now());
+        let query = Some(query.clone());
+        let rights = rights.clone();
+        Ok(Box::new(MachineScan { machine: *machine, keyspace, query, rights, now, lag_ms }))
     }
 
     /// Returns one page of the unexpired entries that the caller may read.

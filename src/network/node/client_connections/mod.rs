@@ -2,8 +2,8 @@
 //!
 //! A client may send many requests at once. One task reads the connection. It serves writes and
 //! reads of one key itself (`quick`), and starts a task for any other request. `responses` queues
-//! and sends the responses; `watching` sends the changes of a watch, and `backups` the parts of a
-//! backup.
+//! and sends the responses; `watching` sends the changes of a watch, `backups` the parts of a
+//! backup, and `scans` the pages of one moment.
 //!
 //! Invariants:
 //! 1. The connection is closed if the client sends an invalid frame, sends nothing for some time,
@@ -20,6 +20,7 @@
 mod backups;
 mod quick;
 mod responses;
+mod scans;
 mod watching;
 
 use std::collections::BTreeMap;
@@ -28,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::driver_inbox::Ticket;
@@ -53,6 +54,7 @@ use crate::network::protocol::{
 };
 use quick::{QuickRequests, is_quick};
 use responses::{CloseConnection, ResponseQueue, reserve_bytes, send_responses};
+use scans::Moment;
 use watching::watch;
 
 /// Time without a message from the client after which the connection is closed.
@@ -116,6 +118,7 @@ struct ClientConnection<'a, 'node> {
     finished_receiver: mpsc::UnboundedReceiver<FinishedRequest>,
     /// Tasks of the running requests, by request id.
     tasks: BTreeMap<u64, OwnedTask>,
+    moment: Arc<Mutex<Moment>>,
 }
 
 /// Notification that the task for a client request has ended.
@@ -158,6 +161,7 @@ impl<'a, 'node> ClientConnection<'a, 'node> {
             finished_sender,
             finished_receiver,
             tasks: BTreeMap::new(),
+            moment: Arc::default(),
         }
     }
 
@@ -304,6 +308,7 @@ impl<'a, 'node> ClientConnection<'a, 'node> {
             responses: self.responses.clone(),
             id,
             deadline,
+            moment: Arc::clone(&self.moment),
             _presence: Arc::clone(self.presence),
         };
 
@@ -326,6 +331,7 @@ struct RunningRequest {
     responses: ResponseQueue,
     id: u64,
     deadline: Instant,
+    moment: Arc<Mutex<Moment>>,
     _presence: Arc<Presence>,
 }
 
@@ -343,6 +349,9 @@ impl RunningRequest {
             ClientRequest::ReadWithPosition(read) => {
                 let state = self.linearizable_state().await?;
                 Ok(at_version(&state.machine, execute_read_with_log_position(&state, read)))
+            }
+            ClientRequest::PageOfMoment(keyspace, query) => {
+                Box::pin(self.read_page_of_moment(keyspace, query)).await
             }
             ClientRequest::Watch { keyspace, prefix, after } => {
                 Ok(watch(self, &keyspace, &prefix, after).await)

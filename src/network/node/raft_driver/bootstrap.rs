@@ -164,6 +164,7 @@ impl Driver {
         let required_nodes = self.options.bootstrap_expect;
         let random_ids = (self.random.cluster, self.random.epoch);
         Bootstrap::new(own_member, identity, required_nodes, random_ids, Bootstrap::PEER_TIMEOUT_MS)
+            .with_first_revision(self.options.first_revision)
     }
 
     /// Handles an input while this node has no cluster yet.

@@ -17,7 +17,7 @@ use super::node::OpenNode;
 use super::node_options::replica_options;
 use super::supervised::{Call, PATIENCE, SupervisedNode};
 use crate::core::crdt::ReplicaRejection;
-use crate::core::kv::{SessionId, SessionStamp};
+use crate::core::kv::{SessionId, SessionStamp, StateMachine};
 use crate::core::policy::Rights;
 use crate::core::raft::log_time::LeaderClock;
 use crate::core::supervisor::Role;
@@ -31,7 +31,8 @@ use crate::core::types::value::{Shape, Value};
 use crate::network::node::{SavedMachine, read_machine, read_replica};
 use crate::stores::store::warning::warn_caller;
 use crate::stores::store::{
-    CrdtStore, Info, RaftStore, RawWallClock, ResolvedWrite, SavedStore, Store, Watch, WatchQuery,
+    CrdtStore, Info, RaftStore, RawWallClock, ResolvedWrite, SavedStore, Scan, Store, Watch,
+    WatchQuery,
 };
 
 const STALE_DATA: &str = "the node was removed from the cluster, so its entries are stale; compare \
@@ -310,6 +311,33 @@ impl Store for ReplicatedStore {
             }
         };
         self.reading(read).await
+    }
+
+    async fn scan(&self, query: &ListQuery, rights: &Rights) -> Result<Box<dyn Scan>> {
+        let read = |source| async move {
+            match source {
+                Source::Node(route) => self.store_on(&route).await.scan(query, rights).await,
+                Source::Files(saved) => saved.scan(query, rights),
+                Source::Empty => {
+                    let empty = Box::new(StateMachine::new(0));
+                    SavedStore::Raft(empty, self.keyspace.clone()).scan(query, rights)
+                }
+            }
+        };
+        self.reading(read).await
+    }
+
+    async fn raise_tokens(&self, floor: u64) -> Result<bool> {
+        // No command of the log raises the counter, so only a new folder can start above the floor.
+        // A write to a CRDT store founds the folder of the Raft stores too.
+        self.node.first_revision.fetch_max(floor, Ordering::Relaxed);
+        let (call, store) = self.writing().await?;
+        if self.kind != Kind::Raft {
+            return call.finish(Ok(false)).await;
+        }
+        let query = ListQuery::new().limit(1).without_values();
+        let read = call.finish(store.read_page(&query, &Rights::unrestricted()).await).await?;
+        Ok(matches!(read.position, Some(Version::Numbered { revision, .. }) if revision >= floor))
     }
 
     async fn watch(&self, query: &WatchQuery, rights: &Rights) -> Result<Watch> {

@@ -5,7 +5,7 @@
 
 mod task;
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
@@ -51,6 +51,8 @@ pub(super) struct SupervisedNode {
     pub stores_of_cluster: watch::Sender<Vec<StoreRow>>,
     /// True if reads may use the durable replica of a removed node, although it is stale.
     pub reads_after_removal: AtomicBool,
+    /// Revision at which the Raft stores start, if this process founds a folder without peers.
+    pub first_revision: AtomicU64,
     pub removal_warning: Once,
     clock_warning: Once,
 }
@@ -102,6 +104,7 @@ impl NodeOwner {
             saved_replica: FolderCache::new(folders.crdt_dir),
             stores_of_cluster: watch::Sender::default(),
             reads_after_removal: AtomicBool::new(false),
+            first_revision: AtomicU64::new(0),
             removal_warning: Once::new(),
             clock_warning: Once::new(),
         };

@@ -1,6 +1,7 @@
 //! The task that looks at the data folder for the supervisor, and starts and stops the node.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -153,11 +154,16 @@ impl Task {
         let is_host = self.role() >= Some(Role::Host);
         let known = self.known.as_ref().filter(|_| needs_known_folder);
         let session = Arc::clone(self.node.socket_client().session());
+        // Peers would take a founder with a raised revision for a restore that replaces their cluster.
+        let first_revision = match self.node.is_standalone() {
+            true => self.node.first_revision.load(Ordering::Relaxed),
+            false => 0,
+        };
         let error = match RunningNode::start(
             options,
             self.node.config.entries(),
             self.node.config.quota,
-            Some(Sharing { is_host, known }),
+            Some(Sharing { is_host, known, first_revision }),
         )
         .await
         {

@@ -403,18 +403,18 @@ Exit codes: that of the command, or 128 plus the signal that ended it; 1 someone
 lock, 2 wrong usage, 3 store unavailable, 75 the lock was lost and the command stopped,
 126 the program can't be started, 127 it was not found";
 
-/// Appends the advice on fencing tokens to the help of a command that moves entries.
+/// Appends what holds for moments and fencing tokens to the help of a command that moves entries.
 macro_rules! with_fencing_tokens {
     ($help:literal) => {
         concat!(
             $help,
             "
 
-Fencing tokens do not move: the new store counts its own. To keep them growing,
-stop the programs that take locks, and print a last token N of the old store
-with `plimsoll lock OLD moved -- printenv PLIMSOLL_FENCING_TOKEN`.
-In an SQL store, then run `UPDATE <table>_revision SET revision = revision + N`.
-For a Raft store, make a backup and restore it with `--tokens-above N`."
+A Raft or SQL store is read at one moment, while others go on writing.
+
+The fencing tokens of an SQL store or a new folder continue at the clock, above
+those of the source. A Raft store in an existing folder or cluster keeps its own
+counter: if locks move there, back it up and restore it before they are taken."
         )
     };
 }

@@ -1,8 +1,8 @@
 //! `plimsoll copy`: copies entries between stores and namespaces of `KV`.
 //!
-//! Entries are copied in the order of their keys, page by page. The command reads back each entry that it has
-//! written, and stops if the entry differs. Copies keep the deadline but get a new version, because a version
-//! identifies a single write.
+//! Entries are copied in the order of their keys, and those of a Raft or SQL store as they were at one moment.
+//! The command reads back each entry that it has written, and stops if the entry differs. Copies keep the
+//! deadline but get a new version, because a version identifies a single write.
 //!
 //! The command stops before an entry that the target can't store exactly: a key or value that a store does
 //! not accept, metadata on the way into a store, or a value on the way into a namespace that JSON can't
@@ -14,6 +14,7 @@
 
 use super::endpoint::{ConvertedEntry, Endpoint, Item, Opened, TargetClock};
 use super::entries;
+use super::tokens::raise_tokens;
 use crate::core::types::clock::{Clock, UnixMillis};
 use crate::core::types::error::{Error, ErrorKind, Result};
 use crate::core::types::quote::shell_word;
@@ -87,8 +88,15 @@ struct Progress {
 
 impl Copy {
     async fn run(&mut self, prefix: &[u8]) -> Result<()> {
-        loop {
-            let (items, next) = self.source.page(prefix, &self.progress.cursor).await?;
+        if !self.is_dry_run {
+            raise_tokens(&self.target, Some(&self.source)).await?;
+        }
+        let mut pages = self.source.pages(prefix, &self.progress.cursor).await?;
+        let mut is_first_page = true;
+        while let Some(items) = pages.next().await? {
+            if !std::mem::take(&mut is_first_page) {
+                output::progress(&self.progress.message(self.is_dry_run));
+            }
             for item in items {
                 let copied = self.copy_item(&item).await;
                 let cursor = self.source.cursor_after(&item.key);
@@ -103,10 +111,8 @@ impl Copy {
                 }
                 self.progress.cursor = cursor;
             }
-            let Some(next) = next else { return Ok(()) };
-            self.progress.cursor = next;
-            output::progress(&self.progress.message(self.is_dry_run));
         }
+        Ok(())
     }
 
     async fn copy_item(&mut self, item: &Item) -> Result<()> {

@@ -1,7 +1,5 @@
 //! A store or a namespace of `KV`, as the source or the target of entries.
 
-use std::io::{self, IsTerminal as _};
-
 use bytes::Bytes;
 
 use crate::adapters::json;
@@ -15,7 +13,7 @@ use crate::core::types::limits::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX, TRANSACTION_OPE
 use crate::core::types::value::{Encoded, Shape, Value};
 use crate::stores::config::Config;
 use crate::stores::engine::Plimsoll;
-use crate::stores::store::{RawWallClock, StoreHandle};
+use crate::stores::store::{Backend, RawWallClock, Scan, StoreHandle};
 use crate::tools::cli::args::{LocationArgs, Target};
 use crate::tools::cli::open_store::{OpenStore, check_cluster};
 use crate::tools::cli::{kv, namespaces, open, output};
@@ -87,9 +85,41 @@ impl<'a> Opened<'a> {
 }
 
 /// Source or target of a copy.
+#[derive(Clone)]
 pub(super) enum Endpoint {
     Store(StoreHandle),
     Namespace(Namespace),
+}
+
+/// Entries of a source, in the order of their keys.
+pub(super) enum Pages {
+    OfOneMoment(Box<dyn Scan>),
+    /// Pages that are read one by one. `cursor` is None after the last one.
+    Separate {
+        source: Endpoint,
+        prefix: Vec<u8>,
+        cursor: Option<Vec<u8>>,
+    },
+}
+
+impl Pages {
+    /// Returns the next page, which may be empty, or None after the last one.
+    pub async fn next(&mut self) -> Result<Option<Vec<Item>>> {
+        match self {
+            Self::OfOneMoment(scan) => {
+                let Some(read) = scan.next().await? else { return Ok(None) };
+                let items =
+                    read.found.into_iter().map(|entry| Item::from_entry(entry, &read.shapes));
+                Ok(Some(items.collect()))
+            }
+            Self::Separate { source, prefix, cursor } => {
+                let Some(after) = cursor else { return Ok(None) };
+                let (items, next) = source.page(prefix, after).await?;
+                *cursor = next;
+                Ok(Some(items))
+            }
+        }
+    }
 }
 
 /// Decides which entries have expired. The clock of this host may be ahead, so the target has to agree.
@@ -141,7 +171,7 @@ impl ConvertedEntry {
 }
 
 impl Endpoint {
-    /// Says what a move to this endpoint does not keep.
+    /// Warns if what is written to this endpoint ends with the command.
     pub async fn warn_if_in_memory(&self, engine: &Plimsoll) {
         match self {
             Self::Namespace(_) => kv::warn_if_in_memory(engine).await,
@@ -149,16 +179,6 @@ impl Endpoint {
                 let id = store.id();
                 output::warning(&format!(
                     "{id} is in memory: the copy is lost when this command ends"
-                ));
-            }
-            // A released lock leaves no trace, so this note may not apply. It stays out of the logs of scripts.
-            Self::Store(store)
-                if io::stderr().is_terminal() && store.info().is_ok_and(|it| it.transact) =>
-            {
-                output::progress(&format!(
-                    "fencing tokens do not move with entries, so locks in {} may get smaller ones; \
-                     --help says how to keep them growing",
-                    store.id()
                 ));
             }
             Self::Store(_) => {}
@@ -172,6 +192,22 @@ impl Endpoint {
             output::warning(&format!(
                 "{name} has no entries; `plimsoll stores{options}` lists the stores"
             ));
+        }
+    }
+
+    /// Starts to read the entries after `cursor`.
+    pub async fn pages(&self, prefix: &[u8], cursor: &[u8]) -> Result<Pages> {
+        match self {
+            Self::Store(store) if matches!(store.backend(), Backend::KvRaft | Backend::Sql) => {
+                let query = ListQuery::new().prefix(prefix).after(cursor).limit(PAGE_ITEMS_MAX);
+                store.scan(&query).await.map(Pages::OfOneMoment)
+            }
+            // CRDT stores and `KV` have no transactions to tear, and only this process has a memory store.
+            _ => Ok(Pages::Separate {
+                source: self.clone(),
+                prefix: prefix.to_vec(),
+                cursor: Some(cursor.to_vec()),
+            }),
         }
     }
 

@@ -1,4 +1,4 @@
-//! `plimsoll export`: prints the entries of a store in the order of their keys, page by page.
+//! `plimsoll export`: prints the entries of a store in the order of their keys.
 
 use std::io::{self, IsTerminal as _};
 
@@ -26,14 +26,17 @@ pub async fn export(args: ExportArgs) -> Result<Exit> {
 }
 
 async fn print_entries(source: &Endpoint, prefix: &[u8]) -> Result<usize> {
-    let (mut meter, mut cursor, mut count) = (Meter::default(), Some(Vec::new()), 0);
-    while let Some(after) = cursor.filter(|_| !stdout::has_failed()) {
-        let (items, next) = source.page(prefix, &after).await?;
+    let mut pages = source.pages(prefix, b"").await?;
+    let mut meter = Meter::default();
+    let mut count = 0;
+    while !stdout::has_failed()
+        && let Some(items) = pages.next().await?
+    {
         let lines = items.iter().map(lines::encode).collect::<Result<Vec<_>>>()?;
         if !lines.is_empty() {
             output::line(&lines.join("\n"));
         }
-        (cursor, count) = (next, count + lines.len());
+        count += lines.len();
         if !stdout::is_terminal() {
             meter.show("exported", count);
         }

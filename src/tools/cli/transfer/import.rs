@@ -13,6 +13,7 @@ use futures_util::{StreamExt as _, stream};
 
 use super::endpoint::{ConvertedEntry, Endpoint, Opened, TargetClock};
 use super::lines::{Lines, encode};
+use super::tokens::raise_tokens;
 use super::{Meter, entries};
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX, TRANSACTION_BYTES_MAX};
@@ -35,7 +36,11 @@ pub async fn import(args: ImportArgs) -> Result<Exit> {
     let target = opened.open_endpoint(&args.store).await?;
     target.warn_if_in_memory(&opened.engine).await;
     let mut import = Import::default();
-    let result = import.run(lines, &target).await;
+    let result = async {
+        raise_tokens(&target, None).await?;
+        import.run(lines, &target).await
+    };
+    let result = result.await;
     opened.close().await;
 
     let Import { written, expired, other_deadlines, .. } = import;

@@ -1,12 +1,14 @@
 //! Commands that move entries: `copy`, `export` and `import`.
 //!
-//! All three read and write through an `endpoint`. `lines` is the format of an export.
+//! All three read and write through an `endpoint`. `lines` is the format of an export, and `tokens`
+//! keeps the fencing tokens of the target growing.
 
 mod copy;
 mod endpoint;
 mod export;
 mod import;
 mod lines;
+mod tokens;
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
