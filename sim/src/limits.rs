@@ -152,6 +152,7 @@ pub(crate) const NODE: &[Limit] = &[
 pub(crate) const PROGRAMS: &[Limit] = &[
     ("BACKLOG_BYTES_MAX", &[500, 2_000]),
     ("BLOCK_KEYS_MAX", &[2, 4]),
+    ("CLIENT_SCAN_AHEAD_BYTES", &[1, 400]),
     ("CLIENT_SESSIONS_MAX", &[6]),
     ("CLIENT_WATCH_BYTES_MAX", &[2_000]),
     ("HISTORY_REVISIONS_MAX", &[60, 200]),

@@ -59,6 +59,7 @@ const CONTENDED: &[Call] = &[
     ("increment", &[PLAIN, "ttl", "initial_ttl", "timeout"]),
     ("lock", &["ttl", "wait", "clock_bound"]),
     ("watch", &[PLAIN, "after"]),
+    ("scan", &[PLAIN]),
     ("resolve", &[PLAIN]),
 ];
 

@@ -11,8 +11,8 @@ use plimsoll::value::Value;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::promises::{
-    EXECUTED_ONCE, NOT_EARLY, NOT_LATE, POSITION_IS_RIGHT, RELEASE_SPARES_OTHERS, Violation,
-    WATCH_MISSES_NOTHING,
+    EXECUTED_ONCE, NOT_EARLY, NOT_LATE, POSITION_IS_RIGHT, RELEASE_SPARES_OTHERS,
+    SCAN_IS_ONE_MOMENT, Violation, WATCH_MISSES_NOTHING,
 };
 
 /// Error of a deadline: the skew of the clocks, and the second that a leader does not record.
@@ -32,6 +32,7 @@ pub(super) struct Ledger {
     puts: BTreeMap<PutId, Put>,
     /// A reader of the files can see a change before any node applies it, so its check may have to wait.
     pub reads: Vec<PositionedRead>,
+    pub scans: Vec<ScanRecord>,
     pub watches: Vec<WatchRecord>,
     /// True once a clock has been wrong. Entries may then expire late, but still not early.
     pub had_wrong_clock: bool,
@@ -70,6 +71,18 @@ pub(super) struct PositionedRead {
     pub found: Option<Version>,
     pub position: u64,
     pub returned_ms: u64,
+}
+
+/// A scan that has reached its end.
+pub(super) struct ScanRecord {
+    pub request: u64,
+    pub keyspace: String,
+    pub prefix: &'static str,
+    /// Revision that its first page names.
+    pub position: u64,
+    pub found: Vec<(String, Version)>,
+    /// Time at which the scan had taken its moment.
+    pub started_ms: u64,
 }
 
 pub(super) struct WatchRecord {
@@ -242,7 +255,7 @@ impl Ledger {
         }
     }
 
-    /// Checks the reads and deliveries whose revisions are at most `known`.
+    /// Checks the reads, scans and deliveries whose revisions are at most `known`.
     pub fn check_up_to(&mut self, known: u64) -> Result<(), Violation> {
         for read in Vec::from_iter(self.reads.extract_if(.., |it| it.position <= known)) {
             let PositionedRead { request, position, found, .. } = read;
@@ -258,6 +271,9 @@ impl Ledger {
                     )));
                 }
             }
+        }
+        for scan in Vec::from_iter(self.scans.extract_if(.., |scan| scan.position <= known)) {
+            self.check_scan(&scan)?;
         }
         for id in 0..self.watches.len() {
             let is_known = |it: &mut (u64, Change)| revision(Some(it.1.revision)) <= known;
@@ -279,6 +295,30 @@ impl Ledger {
             }
         }
         Ok(())
+    }
+
+    /// Checks that a scan has found exactly the entries of its revision, in order.
+    fn check_scan(&self, scan: &ScanRecord) -> Result<(), Violation> {
+        let ScanRecord { request, position, found, .. } = scan;
+        let mut expected = Vec::new();
+        for key in self.keys.keys() {
+            let is_selected = key.0 == scan.keyspace && key.1.starts_with(scan.prefix);
+            let Some(entry) = self.entry_at(key, *position).filter(|_| is_selected) else {
+                continue;
+            };
+            // An entry expires before a revision removes it.
+            if entry.expires_at.is_some() && found.iter().all(|(name, _)| *name != key.1) {
+                self.check_may_be_gone(entry, &format!("request {request}"), scan.started_ms)?;
+            } else {
+                expected.push((key.1.clone(), entry.version));
+            }
+        }
+        if *found == expected {
+            return Ok(());
+        }
+        Err(SCAN_IS_ONE_MOMENT.broken(format!(
+            "request {request} scans {found:?}, but revision {position} had {expected:?}"
+        )))
     }
 
     /// Returns the revision, the time and the events of the first change that a watch owes.

@@ -92,6 +92,9 @@ impl Program {
         let stores = [self.store(engine, "app:left").await, self.store(engine, "app:right").await];
         if matches!(self.kind, Worker | Command | Reader) {
             tasks.extend([(); 2].map(|()| spawn(self.clone().make_calls(stores.clone()))));
+            let [left, right] = stores.clone();
+            let own = self.store(engine, "app:own").await;
+            tasks.push(spawn(self.clone().scan_stores([left, right, own])));
             for (id, kind) in [
                 ("app:own", StoreKind::Raft),
                 ("app:durable", StoreKind::Durable),

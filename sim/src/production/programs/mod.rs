@@ -3,7 +3,8 @@
 //! Several share one data folder, alone or as a node of a cluster of three. Each module imports only
 //! those that come after it in this list:
 //! - `scenes` play before and after the history, and `faults` hit the programs during it.
-//! - `lifetime` starts and ends a program. Its tasks are `quota`, `own_keys`, `counters`, `calls`, `watches` and `locks`.
+//! - `lifetime` starts and ends a program. Its tasks are `quota`, `own_keys`, `counters`, `calls`, `scans`, `watches`
+//!   and `locks`.
 //! - `program` has the checks of each call.
 //! - `state` is what all share, and the `ledger` what the nodes have applied.
 //! - `computers` and their `files` replace the operating system.
@@ -19,6 +20,7 @@ mod locks;
 mod own_keys;
 mod program;
 mod quota;
+mod scans;
 mod scenes;
 mod state;
 mod watches;

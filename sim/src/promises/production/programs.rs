@@ -25,6 +25,11 @@ pub(crate) const POSITION_IS_RIGHT: Promise = Promise {
     sentence: "a read returns what the store had at the position that it names",
 };
 
+pub(crate) const SCAN_IS_ONE_MOMENT: Promise = Promise {
+    name: "scan is one moment",
+    sentence: "a scan that reaches its end has returned the entries of one revision, which includes all earlier writes",
+};
+
 pub(crate) const DEADLINE_IS_REPORTED: Promise = Promise {
     name: "deadline is reported",
     sentence: "`expires_at` is the time of day at which the time to live ends",
