@@ -24,6 +24,8 @@ mod bad_input;
 mod client;
 mod client_attacks;
 mod crdt_client;
+#[cfg(unix)]
+mod durable_writes;
 mod everyday;
 #[cfg(target_os = "linux")]
 mod forks;

@@ -94,10 +94,10 @@ impl Cluster {
     fn happen(&mut self, fault: Fault) {
         let victim = *self.some(1).first().unwrap();
         match fault {
-            Fault::Kill => self.restart(victim, true),
+            Fault::Kill => self.restart(victim),
             Fault::KillRepeatedly => {
                 for _ in 0..LIVES {
-                    self.restart(victim, true);
+                    self.restart(victim);
                     // The node still has its data on disk, so it accepts writes without the other
                     // members.
                     self.writes(victim, ReplicaKind::Durable);
@@ -105,7 +105,9 @@ impl Cluster {
             }
             Fault::LoseDisk => {
                 self.is_complete();
-                self.restart(victim, false);
+                self.end(victim, false);
+                self.processes.give_up(victim);
+                self.processes.run(victim);
             }
             Fault::Part => {
                 let count = 1 + self.draw.below(2) as usize;
@@ -114,7 +116,7 @@ impl Cluster {
                 let links = side.iter().flat_map(|one| others.iter().map(|other| (*one, *other)));
                 self.links.cut(links);
                 std::thread::sleep(PARTED / 2);
-                self.restart(victim, true);
+                self.restart(victim);
                 std::thread::sleep(PARTED / 2);
                 self.links.heal();
             }
@@ -132,8 +134,8 @@ impl Cluster {
     }
 
     /// Kills a process, and starts it again.
-    fn restart(&mut self, node: usize, has_disk: bool) {
-        self.end(node, has_disk);
+    fn restart(&mut self, node: usize) {
+        self.end(node, true);
         self.processes.run(node);
     }
 

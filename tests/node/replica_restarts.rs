@@ -26,14 +26,14 @@ fn cluster(mut processes: Processes) -> Processes {
     processes
 }
 
-fn prints(processes: &Processes, node: usize, arguments: &[&str], part: &str) {
+pub fn prints(processes: &Processes, node: usize, arguments: &[&str], part: &str) {
     processes.wait(PATIENCE, || {
         let (_, text) = processes.cli_at([node], arguments);
         text.contains(part).then_some(()).ok_or(text)
     });
 }
 
-fn readyz_says(processes: &Processes, node: usize, part: &str) {
+pub fn readyz_says(processes: &Processes, node: usize, part: &str) {
     let mut address = processes.grpc_address(node);
     address.set_port(address.port() - 1);
     let probe = || -> std::io::Result<String> {
@@ -140,8 +140,8 @@ fn remove_without_a_warning(processes: &Processes, name: &str) {
 }
 
 /// Removes `n3`, and checks that the command warns of its writes.
-fn remove_with_a_warning(processes: &Processes, asked: &[usize]) {
-    let (is_done, text) = processes.cli_at(asked.iter().copied(), &["member", "remove", "n3"]);
+fn remove_with_a_warning(processes: &Processes, options: &[&str]) {
+    let (is_done, text) = processes.cli(&[&["member", "remove", "n3"], options].concat());
     assert!(is_done && text.contains("nobody can confirm"), "{text}");
     assert!(text.contains("keep its data folder") && text.contains("Never import"), "{text}");
 }
@@ -155,7 +155,7 @@ fn crash_after_a_clean_restart_makes_the_removal_warn() {
     readyz_says(&processes, 2, "200 OK");
     processes.kill(2);
     processes.serves();
-    remove_with_a_warning(&processes, &[0, 1, 2]);
+    remove_with_a_warning(&processes, &[]);
 }
 
 #[cfg(target_os = "linux")]
@@ -174,7 +174,9 @@ fn node_that_only_clients_reach_is_removed_with_a_warning_and_its_folder_has_the
     processes.run(2);
     prints(&processes, 2, &["set", "crdt-durable:kept", "late", "2"], "true");
     prints(&processes, 0, &["get", "s", "k"], "absent");
-    remove_with_a_warning(&processes, &[0, 1, 2]);
+    let (is_done, text) = processes.cli(&["member", "remove", "n3"]);
+    assert!(!is_done && text.contains("member remove n3 --accept-loss"), "{text}");
+    remove_with_a_warning(&processes, &["--accept-loss"]);
 
     processes.kill(2);
     let export = run(&processes.folder, &["export", "--folder=c/n3/data", "crdt-durable:kept"]);
@@ -197,7 +199,7 @@ fn silent_node_is_removed_with_a_warning_and_logs_its_writes_after_it_has_learne
     prints(&processes, 2, &["set", "crdt-durable:kept", "late", "2"], "true");
     prints(&processes, 0, &["get", "s", "k"], "absent");
     processes.signal(2, Signal::STOP);
-    remove_with_a_warning(&processes, &[0, 1, 2]);
+    remove_with_a_warning(&processes, &[]);
 
     processes.signal(2, Signal::CONT);
     links.heal();

@@ -130,6 +130,7 @@ fn replaced_founder_refuses_calls_until_it_joins() {
     }
 
     cluster.erase(0);
+    cluster.give_up(0);
     cluster.set_join_addrs(0, &[1, 2]);
     cluster.run(0);
     cluster.become_one_cluster();
@@ -253,6 +254,7 @@ fn member_with_an_older_copy_of_its_folder_stops_with_the_remedy() {
     assert!(!cluster.logs().contains("panicked"));
 
     std::fs::remove_dir_all(cluster.folder.path().join("c/n3/data")).unwrap();
+    cluster.give_up(2);
     cluster.run(2);
     cluster.become_one_cluster();
 }

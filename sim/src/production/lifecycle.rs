@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use madsim::runtime::Handle;
-use plimsoll::crdt;
+use plimsoll::crdt::{self, MemberId};
 use plimsoll::gossip::ReplicaKind;
+use plimsoll::keyspace::Keyspace;
 use plimsoll::node::{ClusterNode, Disks, NetworkOptions, NodeOptions, RandomNumbers};
 use plimsoll::raft::{ClusterId, RaftId};
 use tokio::sync::oneshot;
@@ -89,6 +90,7 @@ impl SharedState {
                 self.lock().handle_unrequested_stop(host_index, &reason);
             }
             _ = close_receiver => {
+                self.lock().expect_farewell(host_index);
                 node.close().await;
                 let mut state = self.lock();
                 state.host_mut(host_index).process_state = ProcessState::NodeClosedOnRequest;
@@ -159,6 +161,9 @@ impl RunState {
             ..crdt::Options::default()
         };
         options.crdt_snapshot_bytes_min = plan.record_bytes_max;
+        // The clients use both kinds of their namespaces, so those can't be in the configuration.
+        let configured = Keyspace::new("configured").expect("the name is valid");
+        options.namespaces.insert(configured, ReplicaKind::Durable);
 
         // With membership rules, the leader picks a limited number of voters. Otherwise, all vote.
         if let Some(rules) = self.membership_rules {
@@ -170,6 +175,13 @@ impl RunState {
             options.voters_max = size(plan.nodes + plan.spares);
         }
         options
+    }
+
+    fn expect_farewell(&mut self, host_index: u8) {
+        let disks = self.host(host_index).host_and_disks();
+        for (id, _) in self.node_hosts.iter().filter(|(_, of_node)| **of_node == disks) {
+            self.replica_checker.removals.exempt(MemberId(id.0));
+        }
     }
 
     fn handle_failed_start(&mut self, host_index: u8, reason: &str) {

@@ -51,6 +51,7 @@ mod programs;
 mod proxy;
 mod quiet;
 mod remote_clients;
+mod removals;
 mod replica_calls;
 pub(crate) mod replica_checker;
 mod replica_checks;

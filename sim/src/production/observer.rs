@@ -76,8 +76,9 @@ impl NodeObserver for HostObserver {
     }
 
     fn replicas_starting(&self, member: MemberId, start: u64) {
-        let confirmations = &mut self.shared.lock().replica_checker.confirmations;
-        confirmations.record_start(self.host_index, Life { member, start });
+        let checker = &mut self.shared.lock().replica_checker;
+        checker.confirmations.record_start(self.host_index, Life { member, start });
+        checker.removals.record_start(member);
     }
 
     fn confirms_writes(

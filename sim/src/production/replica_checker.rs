@@ -16,6 +16,7 @@ use plimsoll::gossip::ReplicaKind;
 use super::confirmations::Confirmations;
 use super::event_log::{EventKind, EventLog};
 use super::hosts::Host;
+use super::removals::Removals;
 use crate::names::NodeName;
 use crate::promises::{
     MembersAndClocks, NO_INTERNAL_ERRORS, STOP_PASSES_WRITES_ON, Violation, WriteLog,
@@ -31,11 +32,13 @@ pub(super) struct ReplicaChecker {
     host_by_member: BTreeMap<MemberId, u8>,
     /// Version of the newest member list. The `crdt` module calls this number the list's epoch.
     member_list_version: u64,
+    current_members: BTreeSet<MemberId>,
     /// Hosts of the current cluster members, according to the newest member list.
     current_member_hosts: BTreeSet<u8>,
     /// All writes that the volatile replicas of each host have ever had.
     ever_received: BTreeMap<u8, WriteIdSet>,
     pub confirmations: Confirmations,
+    pub removals: Removals,
     pub counts: ReplicaCounts,
 }
 
@@ -108,9 +111,11 @@ impl ReplicaChecker {
             write_logs: REPLICA_KINDS.map(|_| WriteLog::new(host_count, max_clock_skew_ms)),
             host_by_member: BTreeMap::new(),
             member_list_version: 0,
+            current_members: BTreeSet::new(),
             current_member_hosts: BTreeSet::new(),
             ever_received: BTreeMap::new(),
             confirmations: Confirmations::default(),
+            removals: Removals::default(),
             counts: ReplicaCounts::default(),
         }
     }
@@ -153,14 +158,14 @@ impl ReplicaChecker {
         host_index: u8,
         reporter: MemberId,
         list: Option<&MemberList>,
-    ) {
+    ) -> Result<(), Violation> {
         self.host_by_member.insert(reporter, host_index);
-        let Some(list) = list else { return };
+        let Some(list) = list else { return Ok(()) };
 
         // A newer list (one with a higher epoch) takes effect once one of its members reports it.
         let is_newer = list.epoch > self.member_list_version;
         if !is_newer || !list.members.contains(&reporter) {
-            return;
+            return Ok(());
         }
 
         self.member_list_version = list.epoch;
@@ -171,6 +176,9 @@ impl ReplicaChecker {
         for write_log in &mut self.write_logs {
             write_log.forget_lost_writes(&self.current_member_hosts);
         }
+
+        let former_members = std::mem::replace(&mut self.current_members, list.members.clone());
+        self.removals.check_list(&former_members, &list.members, &self.host_by_member)
     }
 
     /// Checks one replica of a node, and logs any change of its contents.
@@ -182,6 +190,9 @@ impl ReplicaChecker {
         highest_on_any_node: UnixMillis,
         event_log: &mut EventLog,
     ) -> Result<(), Violation> {
+        if replica_kind == ReplicaKind::Durable {
+            self.removals.observe(replica);
+        }
         let members = &self.current_member_hosts;
         let write_log = &mut self.write_logs[replica_kind_index(replica_kind)];
 

@@ -83,7 +83,8 @@ impl RunState {
         replicas: &BTreeMap<ReplicaKind, Replica>,
     ) {
         // The checks depend on who the members are, so update the members first.
-        self.replica_checker.update_members(host_index, member, member_list);
+        let result = self.replica_checker.update_members(host_index, member, member_list);
+        self.record_any_violation(result);
 
         // One fast clock can expire a value on all nodes, so judge expiry by the highest time.
         let highest_time = self.highest_clock_reading();

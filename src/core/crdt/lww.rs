@@ -300,6 +300,19 @@ impl LwwMap {
             .filter(move |entry| entry.is_visible(now))
     }
 
+    /// Returns the first live entry from the key `start` onwards, without a look at other keyspaces.
+    #[cfg(feature = "node")]
+    pub(crate) fn first_in_keyspace(&self, start: KeyRef<'_>, now: UnixMillis) -> Option<&Entry> {
+        let now = self.expiry_clock.max(now);
+        let first = [start.keyspace.as_bytes(), b"\0", start.key].concat();
+        let prefix = &first[..=start.keyspace.len()];
+        self.by_key
+            .range::<_, [u8]>((Bound::Included(&first[..]), Bound::Unbounded))
+            .map(|indexed| self.full_entry(indexed))
+            .take_while(|entry| entry.key_bytes().starts_with(prefix))
+            .find(|entry| entry.is_visible(now))
+    }
+
     /// Returns all entries, sorted by key.
     pub fn iter(&self) -> impl Iterator<Item = &Entry> {
         self.by_key.iter().map(|indexed| self.full_entry(indexed))

@@ -61,6 +61,8 @@
 mod entry;
 mod exchange;
 mod journal;
+#[cfg(feature = "node")]
+mod left_behind;
 mod lww;
 mod message;
 mod order;
@@ -79,6 +81,8 @@ mod write_id_set;
 mod write_index;
 
 pub use entry::{Entry, ValueMetadata};
+#[cfg(feature = "node")]
+pub(crate) use left_behind::LeftBehind;
 pub use lww::{KeyState, LwwMap, MergeResult};
 pub use message::{
     Body, Envelope, ExchangeData, ExchangeId, ExchangeQuery, ExchangeRequest, ExchangeResponse,

@@ -2,7 +2,7 @@
 //!
 //! 1. When a node accepts no more writes, it sends all members a *farewell* with the ids of all
 //!    writes that it has.
-//! 2. A node that has all of these writes can confirm that to `plimsoll member remove`.
+//! 2. A node that has all of these writes can confirm that, and the `removal` of the sender is safe.
 //! 3. A later start of the sender voids its farewell, because it accepts writes again.
 //! 4. No member hears of a start behind a partition. So a farewell also expires after a few minutes.
 //!
@@ -27,16 +27,39 @@ pub(super) struct Farewells(BTreeMap<MemberId, Received>);
 #[derive(Debug)]
 struct Received {
     farewell: Farewell,
-    /// Monotonic time of the arrival, in milliseconds.
-    at_ms: u64,
+    /// Monotonic time at which the farewell expires, in milliseconds.
+    until_ms: u64,
 }
 
 impl Farewells {
     pub fn record(&mut self, farewell: Farewell, now_ms: u64) {
+        self.record_relayed(farewell, VALID_MS, now_ms);
+    }
+
+    /// Records a farewell that has only some of its time left.
+    pub fn record_relayed(&mut self, farewell: Farewell, remaining_ms: u64, now_ms: u64) {
         // Messages may arrive late and out of order.
-        let known = self.0.get(&farewell.sender);
-        if known.is_none_or(|known| known.farewell.start <= farewell.start) {
-            self.0.insert(farewell.sender, Received { farewell, at_ms: now_ms });
+        let until_ms = now_ms + remaining_ms.min(VALID_MS);
+        let is_outdated = self.0.get(&farewell.sender).is_some_and(|known| {
+            (known.farewell.start, known.until_ms) > (farewell.start, until_ms)
+        });
+        if !is_outdated {
+            self.0.insert(farewell.sender, Received { farewell, until_ms });
+        }
+    }
+
+    /// Returns the farewell of a member, and the milliseconds for which it still counts.
+    pub fn of(&self, member: MemberId, now_ms: u64) -> Option<(&Farewell, u64)> {
+        let received = self.0.get(&member).filter(|received| now_ms < received.until_ms)?;
+        Some((&received.farewell, received.until_ms - now_ms))
+    }
+
+    /// Lets a farewell that has not expired count for at least `duration_ms` from now.
+    pub fn prolong(&mut self, member: MemberId, duration_ms: u64, now_ms: u64) {
+        if let Some(received) = self.0.get_mut(&member)
+            && now_ms < received.until_ms
+        {
+            received.until_ms = received.until_ms.max(now_ms + duration_ms);
         }
     }
 
@@ -45,7 +68,7 @@ impl Farewells {
     }
 
     pub fn expire(&mut self, now_ms: u64) {
-        self.0.retain(|_, received| now_ms < received.at_ms + VALID_MS);
+        self.0.retain(|_, received| now_ms < received.until_ms);
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Farewell> {

@@ -7,9 +7,13 @@
 //! 2: hint: sender: fixed, set of writes   recent writes that the sender has
 //! 3: pull: sender: fixed, set of writes   writes that the sender requests
 //! 4: farewell: sender: fixed, its start, set of volatile writes, set of durable writes
+//! 5: inquiry: sender: fixed, member: fixed, sender's time, asks to pause: byte
+//! 6: pause: sender: fixed, time in the inquiry, set of durable writes
+//! 7: relayed farewell: milliseconds for which it still counts, then the fields of type 4
+//! 8: accepted loss: member: fixed
 //! ```
 //!
-//! A release without farewells counts one as malformed, and ignores it.
+//! An older release counts a type that it lacks as malformed, and ignores the message.
 
 use bytes::Bytes;
 
@@ -22,6 +26,10 @@ const ENVELOPE: u8 = 1;
 const HINT: u8 = 2;
 const PULL: u8 = 3;
 const FAREWELL: u8 = 4;
+const INQUIRY: u8 = 5;
+const PAUSE: u8 = 6;
+const RELAYED_FAREWELL: u8 = 7;
+const ACCEPTED_LOSS: u8 = 8;
 
 // Kinds of replicas.
 const VOLATILE: u8 = 0;
@@ -47,6 +55,14 @@ impl ReplicaKind {
             Self::Durable => "durable",
         }
     }
+
+    #[cfg(feature = "node")]
+    pub(crate) const fn other(self) -> Self {
+        match self {
+            Self::Volatile => Self::Durable,
+            Self::Durable => Self::Volatile,
+        }
+    }
 }
 
 /// A message received from another node.
@@ -57,10 +73,33 @@ pub(super) enum Message {
     Replica(ReplicaKind, Incoming),
     /// Last report of a node that accepts no more writes.
     Farewell(Farewell),
+    Removal(RemovalMessage),
+}
+
+/// A message that prepares the removal of a member; see `removal.rs`.
+pub(super) enum RemovalMessage {
+    /// The leader wants to remove `member`. `asked_ms` is the time on its monotonic clock.
+    Inquiry {
+        sender: MemberId,
+        member: MemberId,
+        asked_ms: u64,
+        asks_to_pause: bool,
+    },
+    /// The sender refuses durable writes for a while, and has these.
+    Pause {
+        sender: MemberId,
+        asked_ms: u64,
+        writes: WriteIdSet,
+    },
+    RelayedFarewell {
+        remaining_ms: u64,
+        farewell: Farewell,
+    },
+    AcceptedLoss(MemberId),
 }
 
 /// Ids of all writes of a node, as of its last write.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Farewell {
     pub sender: MemberId,
     /// [`Peer::start`](super::Peer::start) of the sender.
@@ -105,14 +144,14 @@ impl Message {
         }
 
         if message_type == FAREWELL {
-            let farewell = Farewell {
-                sender: MemberId(reader.fixed("a member")?),
-                start: reader.unsigned("the number of a start")?,
-                volatile: WriteIdSet::decode(&mut reader)?,
-                durable: WriteIdSet::decode(&mut reader)?,
-            };
+            let farewell = Farewell::read(&mut reader)?;
             reader.finish("the end of the message")?;
             return Ok(Self::Farewell(farewell));
+        }
+
+        if let Some(message) = RemovalMessage::read(message_type, &mut reader)? {
+            reader.finish("the end of the message")?;
+            return Ok(Self::Removal(message));
         }
 
         // All other messages are for one of the node's two replicas. The next byte selects it.
@@ -191,11 +230,80 @@ impl Outgoing {
 pub(super) fn encode_farewell(farewell: &Farewell) -> Bytes {
     let mut writer = Writer::with_capacity(64);
     writer.byte(FAREWELL);
-    writer.fixed(farewell.sender.0);
-    writer.unsigned(farewell.start);
-    farewell.volatile.encode(&mut writer);
-    farewell.durable.encode(&mut writer);
+    farewell.write(&mut writer);
     writer.finish()
+}
+
+impl Farewell {
+    fn write(&self, writer: &mut Writer) {
+        writer.fixed(self.sender.0);
+        writer.unsigned(self.start);
+        self.volatile.encode(writer);
+        self.durable.encode(writer);
+    }
+
+    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Self {
+            sender: MemberId(reader.fixed("a member")?),
+            start: reader.unsigned("the number of a start")?,
+            volatile: WriteIdSet::decode(reader)?,
+            durable: WriteIdSet::decode(reader)?,
+        })
+    }
+}
+
+impl RemovalMessage {
+    pub fn encode(&self) -> Bytes {
+        let mut writer = Writer::with_capacity(64);
+        match self {
+            Self::Inquiry { sender, member, asked_ms, asks_to_pause } => {
+                writer.byte(INQUIRY);
+                writer.fixed(sender.0);
+                writer.fixed(member.0);
+                writer.unsigned(*asked_ms);
+                writer.byte(u8::from(*asks_to_pause));
+            }
+            Self::Pause { sender, asked_ms, writes } => {
+                writer.byte(PAUSE);
+                writer.fixed(sender.0);
+                writer.unsigned(*asked_ms);
+                writes.encode(&mut writer);
+            }
+            Self::RelayedFarewell { remaining_ms, farewell } => {
+                writer.byte(RELAYED_FAREWELL);
+                writer.unsigned(*remaining_ms);
+                farewell.write(&mut writer);
+            }
+            Self::AcceptedLoss(member) => {
+                writer.byte(ACCEPTED_LOSS);
+                writer.fixed(member.0);
+            }
+        }
+        writer.finish()
+    }
+
+    /// Returns None, and reads nothing, if the type is that of another message.
+    fn read(message_type: u8, reader: &mut Reader) -> Result<Option<Self>, DecodeError> {
+        Ok(Some(match message_type {
+            INQUIRY => Self::Inquiry {
+                sender: MemberId(reader.fixed("a member")?),
+                member: MemberId(reader.fixed("a member")?),
+                asked_ms: reader.unsigned("a time")?,
+                asks_to_pause: reader.byte("a flag")? != 0,
+            },
+            PAUSE => Self::Pause {
+                sender: MemberId(reader.fixed("a member")?),
+                asked_ms: reader.unsigned("a time")?,
+                writes: WriteIdSet::decode(reader)?,
+            },
+            RELAYED_FAREWELL => Self::RelayedFarewell {
+                remaining_ms: reader.unsigned("a duration")?,
+                farewell: Farewell::read(reader)?,
+            },
+            ACCEPTED_LOSS => Self::AcceptedLoss(MemberId(reader.fixed("a member")?)),
+            _ => return Ok(None),
+        }))
+    }
 }
 
 /// Wraps a packet of the failure detector in a gossip message.

@@ -5,6 +5,7 @@
 //! members, and when. `docs/design/gossip.md` describes the protocol.
 //! From the `contacts` of a replica, `copying` decides when its node is ready, and `departure` when
 //! the node may stop. With a `farewell`, the others can confirm that they have all of its writes.
+//! `removal` decides whether the cluster may remove a member.
 //!
 //! The module does no IO: the caller passes in the time and the received messages, and sends the
 //! messages that the node returns. All random choices come from one seed.
@@ -51,6 +52,7 @@ mod pusher;
 pub(crate) mod quota;
 mod random;
 mod recent_writes;
+mod removal;
 
 #[cfg(feature = "node")]
 pub(crate) use copying::CopyState;
@@ -60,6 +62,8 @@ pub use lag::Lag;
 pub use message::ReplicaKind;
 pub use node::{Node, Transmit};
 pub use peer::Peer;
+#[cfg(feature = "node")]
+pub(crate) use removal::Verdict;
 
 pub use crate::old_names::gossip::*;
 

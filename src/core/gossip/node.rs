@@ -19,10 +19,12 @@ use super::failure_detector::{FailureDetector, KnownPeer};
 use super::farewell::Farewells;
 use super::lag::Lag;
 use super::message::{
-    Farewell, Message, Outgoing, ReplicaKind, encode_failure_detector_packet, encode_farewell,
+    Farewell, Message, Outgoing, RemovalMessage, ReplicaKind, encode_failure_detector_packet,
+    encode_farewell,
 };
 use super::peer::Peer;
 use super::random::Random;
+use super::removal::{Evidence, GROUND_MS, Removals, Verdict};
 use crate::core::crdt::{MemberId, MemberList, Replica, ReplicaRejection, WriteResult};
 use crate::core::kv::QualifiedKey;
 use crate::core::types::clock::{Now, UnixMillis};
@@ -49,6 +51,7 @@ pub struct Node {
     /// All other members of the cluster. Empty if this node is not a member.
     other_members: BTreeSet<MemberId>,
     farewells: Farewells,
+    removals: Removals,
     random: Random,
     /// Messages to send, each with its [`Outgoing::is_bulk`].
     outbox: VecDeque<(Transmit, bool)>,
@@ -67,6 +70,7 @@ impl Node {
             disseminators: BTreeMap::new(),
             other_members: BTreeSet::new(),
             farewells: Farewells::default(),
+            removals: Removals::default(),
             // Invert the seed, so that we don't repeat the failure detector's random numbers.
             random: Random::new(!seed),
             outbox: VecDeque::new(),
@@ -167,6 +171,7 @@ impl Node {
                 });
             }
             Message::Farewell(farewell) => self.farewells.record(farewell, now.monotonic_ms),
+            Message::Removal(message) => self.handle_removal_message(message, now.monotonic_ms),
         }
         // A node that has started again may have new writes.
         self.farewells.retain(|farewell| {
@@ -174,6 +179,36 @@ impl Node {
             sender.is_none_or(|sender| sender.peer.start <= farewell.start)
         });
         Ok(())
+    }
+
+    fn handle_removal_message(&mut self, message: RemovalMessage, now_ms: u64) {
+        match message {
+            RemovalMessage::Inquiry { sender, member, asked_ms, asks_to_pause } => {
+                if let Some((farewell, remaining_ms)) = self.farewells.of(member, now_ms) {
+                    let farewell = farewell.clone();
+                    let answer = RemovalMessage::RelayedFarewell { remaining_ms, farewell };
+                    self.queue_short_message(sender, answer.encode());
+                }
+                // The disk may hold writes of a replica that has not started.
+                if member == self.me().id
+                    && asks_to_pause
+                    && let Some(durable) = self.replica(ReplicaKind::Durable)
+                {
+                    // The node still acknowledges the writes that wait for its disk.
+                    let writes = durable.arrived_writes().clone();
+                    self.removals.pause(now_ms);
+                    let answer = RemovalMessage::Pause { sender: member, asked_ms, writes };
+                    self.queue_short_message(sender, answer.encode());
+                }
+            }
+            RemovalMessage::Pause { sender, asked_ms, writes } => {
+                self.removals.record_pause(sender, asked_ms, writes, now_ms);
+            }
+            RemovalMessage::RelayedFarewell { remaining_ms, farewell } => {
+                self.farewells.record_relayed(farewell, remaining_ms, now_ms);
+            }
+            RemovalMessage::AcceptedLoss(member) => self.removals.accept_loss(member, now_ms),
+        }
     }
 
     /// Runs all timers that have expired. Call it at the time that [`Node::due_ms`] returns.
@@ -353,6 +388,12 @@ impl Node {
         self.outbox.push_back((Transmit { to, address, bytes }, message.is_bulk()));
     }
 
+    fn queue_short_message(&mut self, to: MemberId, bytes: Bytes) {
+        let receiver = self.failure_detector.known_peer(to);
+        let address = receiver.map(|receiver| Arc::clone(&receiver.peer.address));
+        self.outbox.push_back((Transmit { to, address, bytes }, false));
+    }
+
     fn queue_failure_detector_packets(&mut self) {
         while let Some((receiver, packet)) = self.failure_detector.poll_transmit() {
             let bytes = encode_failure_detector_packet(&packet);
@@ -418,10 +459,59 @@ impl Node {
         // Unlike `other_members`, the replica also knows the members after this node's removal.
         let members: Vec<_> = durable.other_members().collect();
         for to in members {
-            let receiver = self.failure_detector.known_peer(to);
-            let address = receiver.map(|receiver| Arc::clone(&receiver.peer.address));
-            self.outbox.push_back((Transmit { to, address, bytes: bytes.clone() }, false));
+            self.queue_short_message(to, bytes.clone());
         }
+    }
+
+    /// Returns whether a member may be removed. [`Node::inquire`] settles an open verdict.
+    ///
+    /// `is_store_configured` says that some node has a durable store in its configuration.
+    pub(crate) fn judge_removal(
+        &self,
+        member: MemberId,
+        is_store_configured: bool,
+        now: Now,
+    ) -> Verdict {
+        let durable = self.replica(ReplicaKind::Durable);
+        let farewell = self.farewells.of(member, now.monotonic_ms);
+        let evidence = Evidence {
+            is_store_configured,
+            has_entries: durable.is_some_and(|replica| !replica.map().is_empty()),
+            farewell: farewell.map(|(farewell, _)| &farewell.durable),
+            own_writes: durable.map(Replica::received_writes),
+        };
+        self.removals.verdict(member, &evidence, now.monotonic_ms)
+    }
+
+    /// Asks the members for a ground to remove one of them. The leader repeats this until it decides.
+    pub(crate) fn inquire(&mut self, member: MemberId, asks_to_pause: bool, now: Now) {
+        let asked_ms = now.monotonic_ms;
+        // A replacement may need a long time to catch up before it can take the member's vote.
+        self.farewells.prolong(member, GROUND_MS, asked_ms);
+        if self.removals.inquire(member, asked_ms) {
+            let sender = self.me().id;
+            self.tell_members(&RemovalMessage::Inquiry { sender, member, asked_ms, asks_to_pause });
+        }
+    }
+
+    /// Allows the removal of a member for a short time, whatever writes it has. Any member may lead.
+    pub(crate) fn accept_loss(&mut self, member: MemberId, now: Now) {
+        if member == self.me().id || self.other_members.contains(&member) {
+            self.tell_members(&RemovalMessage::AcceptedLoss(member));
+        }
+        self.removals.accept_loss(member, now.monotonic_ms);
+    }
+
+    fn tell_members(&mut self, message: &RemovalMessage) {
+        let bytes = message.encode();
+        for to in self.other_members.clone() {
+            self.queue_short_message(to, bytes.clone());
+        }
+    }
+
+    /// Returns true while the caller must refuse writes, because the leader is removing this node.
+    pub(crate) fn has_paused(&self, kind: ReplicaKind, now: Now) -> bool {
+        kind == ReplicaKind::Durable && self.removals.is_paused(now.monotonic_ms)
     }
 
     /// Returns true if a member has said farewell, and this node has all of its writes.

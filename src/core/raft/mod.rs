@@ -105,7 +105,7 @@ pub use request::{
     Response, Success,
 };
 #[cfg(feature = "node")]
-pub(crate) use request::{NO_LEADER, REMOVED};
+pub(crate) use request::{MAY_LOSE_WRITES, NO_LEADER, REMOVED};
 pub use state::first_snapshot;
 #[cfg(feature = "node")]
 pub(crate) use state::{FIRST_INDEX, MEMBER_BYTES_MIN, read_member, write_member};

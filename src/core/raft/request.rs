@@ -14,6 +14,8 @@ use crate::core::types::limits::RAFT_REQUESTS_MAX;
 
 /// Start of the message of a write beyond the quota. It passes through older nodes as text.
 pub(super) const FULL: &str = "the store is full";
+/// Start of the message of a removal that could lose writes. It also passes through older nodes as text.
+pub(crate) const MAY_LOSE_WRITES: &str = "durable CRDT writes may exist only on the member";
 /// Message of a call on a removed node. It travels as `NoNode`, for which all releases try another node.
 pub(crate) const REMOVED: &str = "this node was removed from the cluster";
 /// Message of [`FailureReason::NoLeader`].
@@ -146,6 +148,11 @@ impl Failure {
             // A refusal arrives over the wire as text, so this is where it gets its cause.
             FailureReason::Refused(why) if why.starts_with(FULL) => {
                 Error::unavailable(why.clone()).with_cause(Cause::Full)
+            }
+            FailureReason::Refused(why) if why.starts_with(MAY_LOSE_WRITES) => {
+                // A node repeats a membership change only if the leader has not proposed it.
+                let error = Error::invalid(why.clone()).with_detail("reason", "unconfirmed_writes");
+                return error.with_outcome(Outcome::None);
             }
             FailureReason::Refused(why) if may_have_taken_effect => Error::unavailable(why.clone()),
             FailureReason::Busy if may_have_taken_effect => {

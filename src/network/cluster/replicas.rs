@@ -133,8 +133,7 @@ impl Replicas {
         match &self.access {
             ClusterAccess::Node(node) => {
                 let replicas = self.local_replicas_for_write(node)?;
-                let written = replicas.put(self.kind, key, value, ttl, timeout).await?;
-                Ok(replica_requests::to_client_result(&written))
+                replica_requests::put(replicas, self.kind, key, value, ttl, timeout).await
             }
             ClusterAccess::Client(client) => {
                 client.replica_put(self.kind, key, value, ttl, timeout).await
@@ -151,8 +150,7 @@ impl Replicas {
         match &self.access {
             ClusterAccess::Node(node) => {
                 let replicas = self.local_replicas_for_write(node)?;
-                let written = replicas.delete(self.kind, key, timeout).await?;
-                Ok(replica_requests::to_client_result(&written))
+                replica_requests::delete(replicas, self.kind, key, timeout).await
             }
             ClusterAccess::Client(client) => client.replica_delete(self.kind, key, timeout).await,
         }

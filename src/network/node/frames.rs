@@ -11,6 +11,8 @@
 //! 5 cluster full      nothing
 //! 6 name taken        address of the member that uses the name
 //! 7 places blocked    names of the stopped members, as one text; before format version 4, type 5
+//! 8 writes at risk    name or id of the member that has to stay; before format version 4, type 5.
+//!                     A node of 0.1.3 closes the connection, and goes on asking to join
 //! ```
 
 use bytes::Bytes;
@@ -30,6 +32,7 @@ const GOSSIP: u8 = 4;
 const CLUSTER_FULL: u8 = 5;
 const NAME_TAKEN: u8 = 6;
 const PLACES_BLOCKED: u8 = 7;
+const WRITES_AT_RISK: u8 = 8;
 
 /// Estimated memory overhead of each frame in a send queue, in bytes.
 const OVERHEAD_BYTES: usize = 256;
@@ -53,9 +56,9 @@ impl Frame {
     /// Replaces a frame that an older format version lacks.
     pub fn in_format(self, format: u8) -> Self {
         match self {
-            Self::JoinRejected(JoinRejection::PlacesBlocked(_)) if format <= DEADLINES_FORMAT => {
-                Self::JoinRejected(JoinRejection::ClusterFull)
-            }
+            Self::JoinRejected(
+                JoinRejection::PlacesBlocked(_) | JoinRejection::WritesAtRisk(_),
+            ) if format <= DEADLINES_FORMAT => Self::JoinRejected(JoinRejection::ClusterFull),
             frame => frame,
         }
     }
@@ -82,6 +85,10 @@ impl Frame {
                 writer.byte(PLACES_BLOCKED);
                 writer.bytes(names.as_bytes());
             }
+            Self::JoinRejected(JoinRejection::WritesAtRisk(member)) => {
+                writer.byte(WRITES_AT_RISK);
+                writer.bytes(member.as_bytes());
+            }
             Self::Gossip(message) => {
                 writer.byte(GOSSIP);
                 writer.raw(message);
@@ -104,6 +111,9 @@ impl Frame {
             CLUSTER_FULL => Self::JoinRejected(JoinRejection::ClusterFull),
             PLACES_BLOCKED => {
                 Self::JoinRejected(JoinRejection::PlacesBlocked(reader.text("names")?))
+            }
+            WRITES_AT_RISK => {
+                Self::JoinRejected(JoinRejection::WritesAtRisk(reader.text("a member")?))
             }
             NAME_TAKEN => {
                 let address = reader.text("an address")?;
@@ -174,7 +184,7 @@ mod tests {
     }
 
     /// Returns one frame of each type, with arbitrary content.
-    fn example_frames() -> [Frame; 7] {
+    fn example_frames() -> [Frame; 8] {
         let member = Member { id: RaftId(7), name: "n7".into(), address: "host:1".into() };
         let failure_domain = Some("rack-7".into());
         let metadata = NodeMetadata { is_eligible: true, priority: 100, failure_domain };
@@ -197,6 +207,7 @@ mod tests {
             }),
             Frame::JoinRejected(JoinRejection::ClusterFull),
             Frame::JoinRejected(JoinRejection::NameTaken("host:2".into())),
+            Frame::JoinRejected(JoinRejection::WritesAtRisk("n2".into())),
             Frame::Gossip(Bytes::from_static(b"x")),
         ]
     }

@@ -121,6 +121,8 @@ use listen::Acceptor;
 pub(crate) use listen::spare_files;
 #[cfg(feature = "store")]
 pub(crate) use local_server::LocalServer;
+#[cfg(feature = "cli")]
+pub(crate) use membership::{describe_risk, word_for};
 use metadata::PublishedMetadata;
 #[cfg(feature = "grpc")]
 pub(crate) use metrics::{CallLabels, ServerMetrics};
@@ -311,6 +313,7 @@ impl ClusterNode {
             direct_reads: Arc::clone(&handle.direct_reads),
             random,
             gossip,
+            removals: handle.crdt.removals.clone(),
             members,
         };
         let replicas = replica_driver::start(context, channels, disk);

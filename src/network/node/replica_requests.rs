@@ -6,17 +6,19 @@
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 
-use super::replica_driver::{CrdtHandle, rejection_error};
+use super::replica_driver::{CrdtHandle, old_data_error, rejection_error};
 use crate::core::crdt::{Replica, VisibleValue, WriteResult};
 use crate::core::gossip::ReplicaKind;
 use crate::core::kv::{KeyPage, PageQuery, QualifiedKey};
 use crate::core::raft::{Failure, FailureReason};
-use crate::core::types::entry::ListQuery;
+use crate::core::types::entry::{ListQuery, Ttl};
 use crate::core::types::error::{Cause, Error, ErrorKind, Outcome, Result};
 use crate::core::types::keyspace::Keyspace;
 use crate::core::types::limits::exceeds;
-use crate::network::protocol::{ClientResponse, ReplicaRequest, ReplicaWriteResult};
+use crate::core::types::value::Encoded;
+use crate::network::protocol::{ClientResponse, ReplicaRequest, ReplicaWriteResult, time_left};
 
 /// Threshold above which a key scan moves to a separate thread, so as not to stall the async
 /// runtime.
@@ -90,8 +92,8 @@ async fn execute(
         ReplicaRequest::Put { key, value, ttl } => {
             replicas.check_durability(kind, key.keyspace())?;
             // The value is a slice of the received frame. Copy it, to free the frame.
-            let written = replicas.put(kind, key, value.detached(), ttl, timeout).await?;
-            Ok(ClientResponse::ReplicaWritten(to_client_result(&written)))
+            let written = put(replicas, kind, key, value.detached(), ttl, timeout).await?;
+            Ok(ClientResponse::ReplicaWritten(written))
         }
         ReplicaRequest::Delete(key) => {
             // In the wrong replica, only a key that is present can be deleted.
@@ -101,10 +103,50 @@ async fn execute(
                     return Err(error);
                 }
             }
-            let written = replicas.delete(kind, key, timeout).await?;
-            Ok(ClientResponse::ReplicaWritten(to_client_result(&written)))
+            Ok(ClientResponse::ReplicaWritten(delete(replicas, kind, key, timeout).await?))
         }
     }
+}
+
+/// Fails while the entries of a namespace are still in the other replica.
+fn check_old_data(replicas: &CrdtHandle, kind: ReplicaKind, namespace: &str) -> Result<()> {
+    let refusal = replicas.with_left_behind(kind, namespace, |_| old_data_error(kind, namespace));
+    refusal.map_or(Ok(()), Err)
+}
+
+/// Writes a value. If that copies an entry which the store has left behind, it deletes the original.
+pub(crate) async fn put(
+    replicas: &CrdtHandle,
+    kind: ReplicaKind,
+    key: QualifiedKey,
+    value: Encoded,
+    ttl: Option<Ttl>,
+    timeout: Duration,
+) -> Result<ReplicaWriteResult> {
+    let deadline = Instant::now() + timeout;
+    let is_move = replicas
+        .with_left_behind(kind, key.keyspace(), |old| old.is_moved_by(&key, &value, ttl.is_some()));
+    if is_move == Some(false) {
+        return Err(old_data_error(kind, key.keyspace()).with_outcome(Outcome::None));
+    }
+    let written = replicas.put(kind, key.clone(), value, ttl, timeout).await?;
+    if is_move == Some(true) {
+        let deleted = replicas.delete(kind.other(), key, time_left(deadline)).await;
+        deleted.map_err(|error| error.with_outcome(Outcome::Unknown))?;
+    }
+    Ok(to_client_result(&written))
+}
+
+/// Deletes a key.
+pub(crate) async fn delete(
+    replicas: &CrdtHandle,
+    kind: ReplicaKind,
+    key: QualifiedKey,
+    timeout: Duration,
+) -> Result<ReplicaWriteResult> {
+    check_old_data(replicas, kind, key.keyspace())
+        .map_err(|error| error.with_outcome(Outcome::None))?;
+    Ok(to_client_result(&replicas.delete(kind, key, timeout).await?))
 }
 
 /// Returns the entry of a key, or None if the key is absent or expired.
@@ -114,11 +156,17 @@ pub(crate) fn get(
     key: &QualifiedKey,
 ) -> Result<Option<VisibleValue>> {
     let look_up = |replica: &Replica| replica.visible_value(key, replicas.wall());
-    replicas.with_replica(kind, look_up)?.map_err(rejection_error)
+    let found = replicas.with_replica(kind, look_up)?.map_err(rejection_error)?;
+    // `plimsoll copy` verifies each entry that it has moved.
+    if found.is_none() {
+        check_old_data(replicas, kind, key.keyspace())?;
+    }
+    Ok(found)
 }
 
 /// Returns true if a key is present.
 pub(crate) fn has(replicas: &CrdtHandle, kind: ReplicaKind, key: &QualifiedKey) -> Result<bool> {
+    check_old_data(replicas, kind, key.keyspace())?;
     let is_present = |replica: &Replica| Ok(replica.get(key, replicas.wall())?.is_some());
     replicas.with_replica(kind, is_present)?.map_err(rejection_error)
 }
@@ -131,6 +179,7 @@ pub(crate) async fn read_page(
     query: ListQuery,
     filter: Option<impl Fn(&str) -> bool + Send + 'static>,
 ) -> Result<KeyPage<VisibleValue>> {
+    check_old_data(replicas, kind, keyspace.as_str())?;
     let replica = replicas.replica(kind).await?;
     let now = replicas.wall(); // The wall-clock time, which decides which keys have expired.
 
@@ -157,7 +206,7 @@ pub(crate) async fn read_page(
 }
 
 /// Converts the result of a write to the form that is sent to clients.
-pub(crate) fn to_client_result(written: &WriteResult) -> ReplicaWriteResult {
+fn to_client_result(written: &WriteResult) -> ReplicaWriteResult {
     let WriteResult { stamp, deadline, was_shown, .. } = *written;
     ReplicaWriteResult { stamp, deadline, was_shown }
 }

@@ -155,6 +155,9 @@ def cluster_survives_the_steps_of_the_manual(cluster):
     third.erase()
     third.move(33)
     third.start()
+    way_out = f"member remove {third.node} --accept-loss"
+    until(lambda: way_out in third.log())
+    cluster.run(way_out)
     cluster.wait_until_whole()
     assert third.succeed("GET", f"{CRDT}/entries/cart")["value"] == DOCUMENT
     load.finish()

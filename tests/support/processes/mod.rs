@@ -348,6 +348,15 @@ impl Processes {
             .unwrap_or_else(|why| panic!("after {patience:?}: {why}\n{}", self.logs()))
     }
 
+    /// Removes the member of a node that is down, whatever writes it had.
+    pub fn give_up(&self, node: usize) {
+        let name = format!("n{}", node + 1);
+        self.wait(PATIENCE, || {
+            let (is_done, text) = self.cli(&["member", "remove", &name, "--accept-loss"]);
+            if is_done || text.contains("there is no member") { Ok(()) } else { Err(text) }
+        });
+    }
+
     /// Waits until the cluster serves reads.
     pub fn serves(&self) {
         self.wait(PATIENCE, || {

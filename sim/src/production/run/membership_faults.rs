@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use madsim::time::sleep;
 use plimsoll::client::Client;
+use plimsoll::crdt::MemberId;
 use plimsoll::error::{Error, ErrorKind};
 use plimsoll::protocol::MemberStatus;
 use plimsoll::raft::{Member, MemberChange, RaftId, Role};
@@ -20,6 +21,7 @@ use crate::production::event_log::EventKind;
 use crate::production::hosts::HostRole;
 use crate::production::proxy::{OPERATOR, member_listen_address};
 use crate::production::remote_clients::client_options;
+use crate::production::removals::accept_loss_until_replaced;
 use crate::production::runtime::spawn_in;
 use crate::production::state::SharedState;
 
@@ -31,6 +33,10 @@ const SHUTDOWN_AFTER_MS: [u64; 3] = [0, 300, 5_000];
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause before the simulated operator retries a failed membership change.
 const CHANGE_PAUSE: Duration = Duration::from_millis(500);
+/// Possible delays until the operator gives up a member whose host runs with empty disks, in milliseconds.
+const GIVE_UP_AFTER_MS: [u64; 3] = [0, 8_000, 12_000];
+/// Number of refusals after which the operator accepts the loss of a member's writes.
+const REFUSALS_MAX: u32 = 3;
 
 /// State of a cluster that has completed all membership changes.
 pub(super) struct SettledCluster {
@@ -116,6 +122,19 @@ impl Run {
             self.shared.lock().host_mut(host_index).role = HostRole::Joiner;
         }
         self.schedule(downtime_ms, ScheduledEvent::StartNode(host_index));
+
+        // The new node waits for the operator, who may take some time to notice.
+        let lost = leader.members.values().find(|member| member.name == name);
+        let lost = lost.expect("a settled cluster has a member for each host").id;
+        self.shared.lock().replica_checker.removals.record_lost_disks(MemberId(lost.0));
+        let delay = Duration::from_millis(downtime_ms + self.rng.pick(&GIVE_UP_AFTER_MS));
+        let operator = Client::new(client_options(OPERATOR, self.host_count()));
+        let shared = self.shared.clone();
+        spawn_in(self.helper_processes.operator, async move {
+            sleep(delay).await;
+            record_accepted_loss(&shared, host_index, lost);
+            accept_loss_until_replaced(operator, lost).await;
+        });
     }
 
     /// Adds a spare host to the cluster, unless another membership change is in progress.
@@ -222,8 +241,17 @@ impl Run {
 
 /// Repeats the request to remove a member until it succeeds.
 async fn request_removal(shared: SharedState, operator: Client, host_index: u8, raft_id: RaftId) {
+    shared.lock().replica_checker.removals.record_request(MemberId(raft_id.0));
+    let mut refusals = 0;
     loop {
+        // The member may be down or cut off.
+        if refusals >= REFUSALS_MAX {
+            record_accepted_loss(&shared, host_index, raft_id);
+            _ = operator.accept_loss(raft_id, CHANGE_TIMEOUT).await;
+        }
         let result = operator.change(vec![MemberChange::Remove(raft_id)], CHANGE_TIMEOUT).await;
+        let reason = result.as_ref().err().and_then(|error| error.detail("reason"));
+        refusals += u32::from(reason == Some(&"unconfirmed_writes".into()));
         let (is_removed, outcome) = match result {
             Ok(_) => (true, "success".to_owned()),
             // An earlier attempt may have removed the member, although we got no response.
@@ -238,6 +266,13 @@ async fn request_removal(shared: SharedState, operator: Client, host_index: u8, 
         }
         sleep(CHANGE_PAUSE).await;
     }
+}
+
+fn record_accepted_loss(shared: &SharedState, host_index: u8, member: RaftId) {
+    let mut state = shared.lock();
+    state.replica_checker.removals.exempt(MemberId(member.0));
+    let text = format_args!("the operator accepts the loss of this member's writes");
+    state.event_log.add(Some(host_index), EventKind::Major, text);
 }
 
 fn log_removal_attempt(shared: &SharedState, host_index: u8, outcome: &str) {

@@ -1,7 +1,7 @@
 //! Machines with production nodes, as an operator and the clients see them.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use madsim::runtime::Handle;
@@ -12,7 +12,8 @@ use plimsoll::cluster::{ClusterAccess, ClusterSession};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::limits::HTTP_PROBE_MS_MAX;
 use plimsoll::node::{
-    ClusterNode, Disks, NetworkOptions, NodeObserver, NodeOptions, RandomNumbers, Readiness,
+    ClusterNode, Disks, NetworkOptions, NodeHandle, NodeObserver, NodeOptions, RandomNumbers,
+    Readiness,
 };
 use plimsoll::protocol::{MemberStatus, Phase};
 use plimsoll::raft::steps::Event;
@@ -50,6 +51,8 @@ pub struct Cluster {
     pub configure: Box<dyn Fn(&mut NodeOptions)>,
     /// Shortest election timeout of the nodes.
     pub election_timeout: Duration,
+    /// The members whose writes the operator has given up.
+    given_up: Arc<Mutex<Vec<RaftId>>>,
     proxy_process: ProcessId,
     client_process: ProcessId,
 }
@@ -57,6 +60,10 @@ pub struct Cluster {
 pub struct Machine {
     host: Host,
     pub name: String,
+    /// Id of the node that the disks belong to.
+    id: Option<RaftId>,
+    /// True if the last stop was not orderly, so that the node has said no farewell.
+    was_killed: bool,
     node: Option<(Arc<ClusterNode>, Readiness)>,
 }
 
@@ -89,6 +96,7 @@ impl Cluster {
             machines: Vec::new(),
             configure: Box::new(|_| {}),
             election_timeout: Duration::ZERO,
+            given_up: Arc::default(),
             proxy_process: Handle::current().create_node().name("proxy").ip(PROXY_IP).build().id(),
             client_process: create_process("clients", OPERATOR),
         }
@@ -115,7 +123,13 @@ impl Cluster {
                 self.proxy.clone().accept_connections(index, outer, inner),
             );
         }
-        self.machines.push(Machine { name: host.name(), host, node: None });
+        self.machines.push(Machine {
+            name: host.name(),
+            host,
+            id: None,
+            was_killed: false,
+            node: None,
+        });
         self.lay_wire(index, round_trip_ms, bits_per_second);
         index
     }
@@ -155,13 +169,17 @@ impl Cluster {
         let node = run_in(host.process, ClusterNode::open_on(disks, options, random)).await;
         let node = node.expect("a node with healthy disks starts");
         spawn_in(host.process, history::follow(self.journal.clone(), index, node.handle().clone()));
+        spawn_in(host.process, accept_losses(node.handle().clone(), self.given_up.clone()));
         let readiness = Readiness::new(node.handle().clone());
-        self.machines[usize::from(index)].node = Some((Arc::new(node), readiness));
+        let machine = &mut self.machines[usize::from(index)];
+        machine.node = Some((Arc::new(node), readiness));
+        machine.id.get_or_insert(RaftId(id));
     }
 
     pub async fn stop(&mut self, index: u8, is_orderly: bool) {
         self.journal.note(Some(index), if is_orderly { "is asked to stop" } else { "is killed" });
-        let Machine { host, node, .. } = &mut self.machines[usize::from(index)];
+        let Machine { host, node, was_killed, .. } = &mut self.machines[usize::from(index)];
+        *was_killed = !is_orderly;
         let (node, _) = node.take().expect("the node runs");
         if is_orderly {
             run_in(host.process, async move { node.close().await }).await;
@@ -170,7 +188,21 @@ impl Cluster {
         sleep(Duration::from_millis(1)).await;
     }
 
+    /// Accepts the loss of the writes of a machine whose node was killed. A farewell must suffice.
+    pub fn give_up_if_killed(&self, index: u8) {
+        let machine = &self.machines[usize::from(index)];
+        if let Some(member) = machine.id.filter(|_| machine.was_killed) {
+            self.give_up(member);
+        }
+    }
+
+    pub fn give_up(&self, member: RaftId) {
+        self.given_up.lock().expect("no task has panicked").push(member);
+    }
+
     pub fn empty_disks(&mut self, index: u8) {
+        self.give_up_if_killed(index);
+        self.machines[usize::from(index)].id = None;
         self.journal.note(Some(index), "gets empty disks");
         let host = &mut self.machines[usize::from(index)].host;
         (host.raft_disk, host.replica_disk) = (HostDisk::default(), HostDisk::default());
@@ -233,7 +265,7 @@ impl Cluster {
         Ok(())
     }
 
-    pub fn handle(&self, index: u8) -> plimsoll::node::NodeHandle {
+    pub fn handle(&self, index: u8) -> NodeHandle {
         let (node, _) = self.machines[usize::from(index)].node.as_ref().expect("the node runs");
         node.handle().clone()
     }
@@ -363,6 +395,16 @@ impl Caller {
                 Err(CLIENTS_ARE_SERVED.broken(format!("{} does not find its {key}", self.name)))
             }
         }
+    }
+}
+
+/// Tells a node which members the operator has given up. It forgets that after a while.
+async fn accept_losses(node: NodeHandle, given_up: Arc<Mutex<Vec<RaftId>>>) {
+    loop {
+        for member in given_up.lock().expect("no task has panicked").iter() {
+            node.crdt().accept_loss(*member);
+        }
+        sleep(Duration::from_secs(1)).await;
     }
 }
 

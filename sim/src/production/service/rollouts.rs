@@ -174,6 +174,7 @@ impl Run<'_> {
         match rollout {
             Rollout::EmptyDisks => self.cluster.empty_disks(old),
             Rollout::NewMachinesWithOldNames => {
+                self.cluster.give_up_if_killed(old);
                 let machines = &mut self.cluster.machines;
                 machines[usize::from(new)].name = machines[usize::from(old)].name.clone();
             }
@@ -252,6 +253,10 @@ impl Run<'_> {
             let (client, removal) = (caller.client.clone(), vec![MemberChange::Remove(stopped)]);
             let call = async move { client.change(removal, START_TIME).await };
             let result = caller.call(format!("removes {name}"), call).await;
+            // The member was killed, or the nodes that have heard its farewell are gone too.
+            if result.is_err() {
+                self.cluster.give_up(stopped);
+            }
             if now() > deadline {
                 result?;
             }

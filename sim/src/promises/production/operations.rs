@@ -46,3 +46,8 @@ pub(crate) const CONFIRMED_WRITES_HAVE_ARRIVED: Promise = Promise {
     name: "confirmed writes have arrived",
     sentence: "a node that confirms the CRDT writes of a member to `member remove` has all of them",
 };
+
+pub(crate) const REMOVAL_KEEPS_DURABLE_WRITES: Promise = Promise {
+    name: "removal keeps durable writes",
+    sentence: "a member that may have the only copy of durable CRDT writes stays, until the operator accepts their loss",
+};

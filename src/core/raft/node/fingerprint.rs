@@ -43,6 +43,8 @@ impl Node {
             known_formats,
             // Only a real node has limits, and without them the quota has no effect.
             quota: _,
+            // Only the CRDT replicas of a real node object to a removal.
+            removals: _,
             writes,
             last_loss_ms: _,
             reads,

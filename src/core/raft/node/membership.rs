@@ -4,7 +4,8 @@
 //! voters that responded recently must be a majority of both the old and the new configuration. A
 //! new member starts as a learner and is promoted after it has caught up with the log. A voter can
 //! become a learner again. A change of name or address does not affect votes. The leader never
-//! removes or demotes itself: it transfers leadership first.
+//! removes or demotes itself: it transfers leadership first. Nor does it remove a member while its
+//! driver objects, because that member may hold data which is not in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,6 +30,30 @@ pub struct MemberActivity {
     pub is_active: bool,
     /// True if the member responds and has nearly the whole log, so that it may become a voter.
     pub is_caught_up: bool,
+}
+
+/// The removals that the leader holds back for its driver.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HeldRemovals {
+    /// Answer to the removal of each member that has to stay for now. The driver sets it.
+    pub objections: BTreeMap<RaftId, ForwardRejection>,
+    /// Members whose removal has met an objection. The driver takes them.
+    pub wanted: BTreeSet<RaftId>,
+}
+
+impl HeldRemovals {
+    fn check(&mut self, changes: &[MemberChange]) -> Result<(), ForwardRejection> {
+        let mut result = Ok(());
+        for change in changes {
+            if let MemberChange::Remove(id) = change
+                && let Some(objection) = self.objections.get(id)
+            {
+                self.wanted.insert(*id);
+                result = Err(objection.clone());
+            }
+        }
+        result
+    }
 }
 
 impl Node {
@@ -67,6 +92,9 @@ impl Node {
             self.transfer_leadership_to_most_up_to_date(successors);
             return Err(ForwardRejection::Busy);
         }
+
+        // This comes last, so that the driver prepares only removals that Raft would carry out.
+        self.removals.check(changes)?;
 
         let change = to_conf_change(changes, &self.current_voters());
         self.raw_node

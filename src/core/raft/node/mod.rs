@@ -117,6 +117,7 @@ pub struct Node {
     /// Newest format version of each node, as the driver has last reported.
     known_formats: BTreeMap<RaftId, u8>,
     pub(crate) quota: Quota,
+    pub(crate) removals: membership::HeldRemovals,
 
     writes: Writes,
     /// Monotonic time in milliseconds at which a message to the leader was last lost.
@@ -249,6 +250,7 @@ impl Node {
             is_removed: false,
             known_formats: BTreeMap::new(),
             quota,
+            removals: membership::HeldRemovals::default(),
             writes: Writes::default(),
             last_loss_ms: 0,
             reads: Reads::default(),

@@ -5,9 +5,10 @@
 //! gives up its right to replace the member, even if the member fails later. A restart of the new
 //! node restores this right.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::core::raft::{Member, Now};
+use crate::core::raft::{MAY_LOSE_WRITES, Member, Now, RaftId};
 use crate::network::node::metadata::NodeMetadata;
 
 /// Time in milliseconds for which nodes remember a join request, or that a request was rejected.
@@ -57,6 +58,25 @@ pub enum JoinRejection {
     PlacesBlocked(String),
     /// Another member already has the joining node's name. Contains that member's address.
     NameTaken(String),
+    /// The member that the node would replace has to stay. Contains the [`word_for`] that member.
+    WritesAtRisk(String),
+}
+
+/// Returns the name of a member, or its id if a command line could mistake the name.
+pub fn word_for(members: &BTreeMap<RaftId, Member>, id: RaftId) -> String {
+    let name = &members[&id].name;
+    let is_unique = members.values().filter(|member| member.name == *name).count() == 1;
+    let is_plain = name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter));
+    if is_unique && is_plain { name.clone() } else { id.to_string() }
+}
+
+/// Says why a member is not removed, and what the operator can do.
+pub fn describe_risk(member: &str) -> String {
+    format!(
+        "{MAY_LOSE_WRITES} {member}, so it stays; start it with its data folder, or give those \
+         writes up with plimsoll member remove {member} --accept-loss"
+    )
 }
 
 impl fmt::Display for JoinRejection {
@@ -75,6 +95,13 @@ impl fmt::Display for JoinRejection {
                 "`cluster.name`: the member at {address} has the same name; rename this node, or \
                  restart it if that member is lost"
             ),
+            Self::WritesAtRisk(member) => {
+                write!(
+                    f,
+                    "this node can't take the place of its namesake: {}",
+                    describe_risk(member)
+                )
+            }
         }
     }
 }

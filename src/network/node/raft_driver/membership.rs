@@ -1,17 +1,24 @@
 //! Join requests and membership changes.
 
+use std::collections::BTreeMap;
+
 use tracing::{debug, info, warn};
 
 use super::RunningMember;
-use crate::core::raft::{Body, Envelope, Hello, Member, Now, Request};
+use crate::core::gossip::Verdict;
+use crate::core::raft::{Body, Envelope, ForwardRejection, Hello, Member, Now, Request};
 use crate::network::node::events::NODE;
 use crate::network::node::frames::Frame;
-use crate::network::node::membership::{JoinRejection, JoinRequest, JoinResponse, ProposedChange};
+use crate::network::node::membership::{
+    JoinRejection, JoinRequest, JoinResponse, ProposedChange, describe_risk, word_for,
+};
 
 impl RunningMember {
     /// Runs the periodic membership work. A leader proposes the next membership change, and a node
     /// that is not a voter yet asks the leader to let it join.
     pub(super) fn manage_membership(&mut self, now: Now) {
+        self.hold_removals(now);
+
         // The membership controller decides what to do, and we carry out its actions.
         let actions = {
             let gossip = self.driver.gossip.borrow();
@@ -27,12 +34,42 @@ impl RunningMember {
             let node = &self.driver.options.name;
             warn!(target: NODE, node, why, "two nodes have the same name");
         }
+        // A member that returns just now must go on writing, so nobody asks it to pause.
+        for member in actions.members_to_replace {
+            self.driver.removals.inquire(member, false);
+        }
         if let Some(change) = actions.proposed_change {
             self.propose_membership_change(change, now);
         }
         if let Some((address, request)) = actions.join_request {
             self.driver.links.send_to_all_at(&address, Frame::JoinRequest(request));
         }
+    }
+
+    /// Keeps Raft and the membership rules from removing a member whose durable writes could be lost.
+    fn hold_removals(&mut self, now: Now) {
+        for member in std::mem::take(&mut self.node.removals.wanted) {
+            self.driver.removals.inquire(member, true);
+        }
+
+        // A follower does this too, because it may lead before its next tick.
+        let mut verdicts = BTreeMap::new();
+        let mut objections = BTreeMap::new();
+        for id in self.node.members().keys().copied() {
+            let verdict = self.driver.removals.verdict(id, now);
+            verdicts.insert(id, verdict);
+            let objection = match verdict {
+                Verdict::Allowed => continue,
+                // The node that has the request repeats it at each tick.
+                Verdict::Open => ForwardRejection::Busy,
+                Verdict::Refused => {
+                    ForwardRejection::Refused(describe_risk(&word_for(self.node.members(), id)))
+                }
+            };
+            objections.insert(id, objection);
+        }
+        self.node.removals.objections = objections;
+        self.membership.verdicts = verdicts;
     }
 
     /// Publishes whether this node still waits for a vote. `is_current` follows a linearizable read.
@@ -118,7 +155,8 @@ impl RunningMember {
     pub(super) fn handle_join_rejection(&mut self, reason: JoinRejection, now: Now) {
         let why = reason.to_string();
         let is_repeated = self.membership.was_recently_rejected(&reason, now);
-        let needs_operator = matches!(reason, JoinRejection::PlacesBlocked(_));
+        let needs_operator =
+            matches!(reason, JoinRejection::PlacesBlocked(_) | JoinRejection::WritesAtRisk(_));
         self.membership.record_rejection(reason, now);
         let node = &self.driver.options.name;
         if !is_repeated && needs_operator {

@@ -49,7 +49,7 @@ use super::metadata::GossipView;
 use super::metrics::Metrics;
 use super::options::NodeOptions;
 use super::receipts::Traffic;
-use super::replica_driver::ClusterMembers;
+use super::replica_driver::{ClusterMembers, RemovalHandle};
 use crate::adapters::heap::HeapTrimmer;
 use crate::adapters::system;
 use crate::core::kv::WatchScanner;
@@ -99,6 +99,7 @@ pub(super) struct Driver {
     pub random: RandomNumbers,
     /// Nodes that gossip has discovered. None until gossip has started.
     pub gossip: watch::Receiver<Option<GossipView>>,
+    pub removals: RemovalHandle,
     /// Channel that publishes the cluster's current members to the other tasks of this node.
     pub members: watch::Sender<ClusterMembers>,
 }
@@ -520,7 +521,7 @@ impl RunningMember {
                     }
                 }
                 Input::Request(PendingRequest { request, deadline_ms, mut response_sender }) => {
-                    if let Err(refusal) = self.admit(&request) {
+                    if let Err(refusal) = self.admit(&request, now) {
                         response_sender.send(Err(refusal));
                         continue;
                     }
@@ -547,8 +548,13 @@ impl RunningMember {
         self.node.handle_requests(requests, now);
     }
 
-    /// Refuses a new write while the disk of the log hangs.
-    fn admit(&self, request: &raft::Request) -> Result<(), raft::Failure> {
+    /// Refuses all requests while a replacement waits, and a new write while the disk of the log hangs.
+    fn admit(&self, request: &raft::Request, now: Now) -> Result<(), raft::Failure> {
+        // The read of the readiness probe brings this reason to the operator.
+        if let Some(why) = self.membership.why_replacement_waits(&self.node, now) {
+            return Err(Failure::without_effect(FailureReason::NoNode(why.to_string())));
+        }
+
         // The leader could still execute the write, but this node could not apply it. So the caller
         // would wait until its deadline, and then not know the outcome.
         match request {

@@ -232,6 +232,11 @@ impl DurabilityDecisions {
         }
     }
 
+    /// Returns true if some node configures a namespace, and the cluster keeps it in this replica.
+    pub fn has_chosen(&self, kind: ReplicaKind, namespace: &str) -> bool {
+        self.decision_for(namespace).is_some_and(|decision| decision.chosen_kind == kind)
+    }
+
     /// Returns the CRDT namespaces for which this node and other members disagree on whether to
     /// store the data on disk.
     pub fn conflicts(
@@ -263,6 +268,21 @@ impl DurabilityDecisions {
     fn decision_for(&self, namespace: &str) -> Option<&Decision> {
         self.by_namespace.get(&hash_name(namespace))
     }
+}
+
+/// Returns the error for a call on a namespace whose entries are still in the other replica.
+pub(in crate::network::node) fn old_data_error(kind: ReplicaKind, namespace: &str) -> Error {
+    let (setting, old, new) = match kind {
+        ReplicaKind::Durable => ("durable: true", "crdt", "crdt-durable"),
+        ReplicaKind::Volatile => ("durable: false", "crdt-durable", "crdt"),
+    };
+    let message = format!(
+        "the namespace {namespace} now has {setting}, but its entries are still in \
+         {old}:{namespace}; while its nodes run, move them with `plimsoll copy {old}:{namespace} \
+         {new}:{namespace}`, or drop them with `plimsoll delete {old}:{namespace} --prefix '' \
+         --yes`, each with --cluster or --folder"
+    );
+    Error::invalid(message).with_detail("reason", "old_data")
 }
 
 /// Returns the error for a request that disagrees with the cluster on whether a namespace is stored

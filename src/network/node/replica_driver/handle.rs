@@ -11,12 +11,12 @@ use tokio::time::{Instant, timeout};
 use super::durability::DurabilityDecisions;
 use super::gossip_queue::GossipSender;
 use super::writes::{Refusal, Write, WriteAction};
-use super::{ClusterMembers, REPLICA_KINDS};
-use crate::core::crdt::{MemberId, Replica, ReplicaRejection, WriteResult};
+use super::{ClusterMembers, REPLICA_KINDS, RemovalHandle};
+use crate::core::crdt::{LeftBehind, MemberId, Replica, ReplicaRejection, WriteResult};
 use crate::core::gossip::{CopyState, ReplicaKind};
 use crate::core::kv::QualifiedKey;
 use crate::core::raft::sole_member::Service;
-use crate::core::raft::{Failure, FailureReason, REMOVED};
+use crate::core::raft::{Failure, FailureReason, REMOVED, RaftId};
 use crate::core::types::clock::{Clock, UnixMillis};
 use crate::core::types::entry::Ttl;
 use crate::core::types::error::{Cause, Error, Outcome, Result};
@@ -41,6 +41,7 @@ pub struct CrdtHandle {
     pub(super) close_signal: Arc<Notify>,
     /// Queue that passes gossip messages received from other nodes to the CRDT replicas.
     pub(in crate::network::node) gossip: GossipSender,
+    pub(in crate::network::node) removals: RemovalHandle,
     pub(super) published: watch::Receiver<PublishedReplicas>,
     pub(super) clock: Arc<dyn Clock>,
     /// True if the node has a disk for CRDT replicas. Without one, it has no replicas.
@@ -178,6 +179,10 @@ impl CrdtHandle {
             Ok(Err(Refusal::Full(error))) => Err(not_executed(error)),
             Ok(Err(Refusal::Stopping)) => {
                 let error = Error::unavailable(MemberStatus::PASSES_WRITES_ON);
+                Err(not_executed(error.with_cause(Cause::Stopping)))
+            }
+            Ok(Err(Refusal::Paused)) => {
+                let error = Error::unavailable("the node is being removed from the cluster");
                 Err(not_executed(error.with_cause(Cause::Stopping)))
             }
             Ok(Err(Refusal::Replica(rejection))) => {
@@ -339,6 +344,23 @@ impl CrdtHandle {
         self.published.borrow().durability.check(kind, namespace)
     }
 
+    /// Calls `read` if a namespace has left entries in the other replica, and so refuses calls.
+    pub(in crate::network::node) fn with_left_behind<T>(
+        &self,
+        kind: ReplicaKind,
+        namespace: &str,
+        read: impl FnOnce(&LeftBehind<'_>) -> T,
+    ) -> Option<T> {
+        let copies = self.published.borrow();
+        // Without a configuration, the two kinds of a namespace are two stores.
+        if !copies.durability.has_chosen(kind, namespace) {
+            return None;
+        }
+        let new = copies.readable_replica(kind).ok()?;
+        let old = copies.replicas.get(&kind.other())?;
+        LeftBehind::find(old.map(), new.map(), namespace, self.wall()).as_ref().map(read)
+    }
+
     /// Waits until a replica can be read. Also returns if the node has stopped, was removed or has no replicas.
     pub(crate) async fn until_readable(&self, kind: ReplicaKind) {
         // A node without a disk runs no replicas, so the wait would never end.
@@ -389,6 +411,11 @@ impl CrdtHandle {
         let (sender, answer) = oneshot::channel();
         _ = self.requests.send(Request::HasWritesOf(member, sender)).await;
         answer.await.unwrap_or(false)
+    }
+
+    /// Lets the cluster remove a member within the next 30 s, even if that loses durable writes.
+    pub fn accept_loss(&self, member: RaftId) {
+        self.removals.accept_loss(member);
     }
 
     /// Returns what the replicas hold for unfinished work, or None if they have stopped.

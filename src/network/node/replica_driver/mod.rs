@@ -13,6 +13,7 @@
 //! - `durability` decides whether a namespace is durable if the configurations of the nodes differ.
 //! - `handle` gives the rest of the program access to the replicas; `gossip_queue` receives
 //!   messages.
+//! - `removals` tells the Raft driver which members it may remove.
 //! - `events` writes the log.
 //! - `rebuild` replaces the durable replica of a node that is not running.
 //!
@@ -40,6 +41,7 @@ mod gossip_queue;
 mod handle;
 #[cfg(feature = "cli")]
 mod rebuild;
+mod removals;
 mod task;
 mod writes;
 
@@ -51,12 +53,15 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use disk::ReplicaDisk;
+pub(super) use durability::old_data_error;
 use gossip_queue::GossipReceiver;
 pub use handle::CrdtHandle;
 pub(crate) use handle::rejection_error;
 use handle::{PublishedReplicas, Request};
 #[cfg(feature = "cli")]
 pub(crate) use rebuild::rebuild_replica;
+pub(super) use removals::RemovalHandle;
+use removals::RemovalQueue;
 use task::ReplicaDriver;
 
 use super::driver_inbox::{self, StatusQueue, status_channel};
@@ -125,6 +130,7 @@ pub(super) struct TaskChannels {
     requests: mpsc::Receiver<Request>,
     status_queue: StatusQueue<CrdtStatus>,
     gossip_messages: GossipReceiver,
+    removals: RemovalQueue,
     close_signal: Arc<Notify>,
     /// Channel that publishes read-only copies of the CRDT replicas, to serve client reads.
     replica_copies: watch::Sender<PublishedReplicas>,
@@ -142,6 +148,7 @@ pub(super) fn channels(
     let (request_sender, request_receiver) = mpsc::channel(limit!(CRDT_INBOX_MAX));
     let (status, status_queue) = status_channel();
     let (gossip_sender, gossip_receiver) = gossip_queue::channel();
+    let (removal_handle, removal_queue) = removals::channel();
     let close_signal = Arc::new(Notify::new());
     // The task publishes copies of its replicas, and the handle reads them.
     let replica_copies = watch::Sender::new(PublishedReplicas::default());
@@ -151,6 +158,7 @@ pub(super) fn channels(
         status,
         close_signal: Arc::clone(&close_signal),
         gossip: gossip_sender,
+        removals: removal_handle,
         published: replica_copies.subscribe(),
         clock: Arc::clone(&options.clock),
         has_disk,
@@ -163,6 +171,7 @@ pub(super) fn channels(
         requests: request_receiver,
         status_queue,
         gossip_messages: gossip_receiver,
+        removals: removal_queue,
         close_signal,
         replica_copies,
     };

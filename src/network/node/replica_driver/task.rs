@@ -302,6 +302,7 @@ impl ReplicaDriver {
         self.decide_durability();
         let conflicts = self.durability.conflicts(&self.context.options.namespaces);
         self.logger.log_new_conflicts(conflicts);
+        self.judge_removals(now);
     }
 
     /// Handles the notification that a background disk write has finished or failed.

@@ -48,6 +48,8 @@ pub(super) enum Refusal {
     Replica(ReplicaRejection),
     Full(Error),
     Stopping,
+    /// The leader is about to remove this node.
+    Paused,
 }
 
 pub(super) type ResultSender = oneshot::Sender<Result<WriteResult, Refusal>>;
@@ -91,6 +93,12 @@ impl PendingWrites {
     pub fn execute(&mut self, write: Write, node: &mut gossip::Node, now: Now) {
         let has_caller_left = write.result_sender.is_closed();
         if has_caller_left {
+            return;
+        }
+
+        // This also stops a write that has waited for a timestamp since before the pause.
+        if node.has_paused(write.replica_kind, now) {
+            _ = write.result_sender.send(Err(Refusal::Paused));
             return;
         }
 

@@ -7,9 +7,11 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::{TIMEOUT, client_of};
+use crate::core::gossip::ReplicaKind;
 use crate::core::raft::{Member, MemberChange, RaftId};
 use crate::core::types::error::{Error, Outcome, Result};
 use crate::network::client::Client;
+use crate::network::node::{describe_risk, word_for};
 use crate::network::protocol::{ClientRequest, ClientResponse, MemberStatus, Phase};
 use crate::tools::cli::Exit;
 use crate::tools::cli::args::{MemberArgs, MemberCommand};
@@ -35,7 +37,9 @@ pub async fn member(args: MemberArgs) -> Result<Exit> {
         }
         MemberCommand::Promote { member } => MemberChange::Promote(find(&member)?),
         MemberCommand::Demote { member } => MemberChange::Demote(find(&member)?),
-        MemberCommand::Remove { member } => return remove(&client, &status, find(&member)?).await,
+        MemberCommand::Remove { member, accept_loss } => {
+            return remove(&client, &status, find(&member)?, accept_loss).await;
+        }
         MemberCommand::TransferLeader { member } => {
             let to = find(&member)?;
             client.transfer(to, TIMEOUT).await?;
@@ -95,15 +99,24 @@ async fn status_of_each_node(client: &Client) -> Vec<Box<MemberStatus>> {
 }
 
 /// Removes a member, and warns unless another node confirms that it has the member's CRDT writes.
-async fn remove(client: &Client, before: &MemberStatus, id: RaftId) -> Result<Exit> {
-    if let Err(error) = client.change(vec![MemberChange::Remove(id)], TIMEOUT).await {
+async fn remove(
+    client: &Client,
+    before: &MemberStatus,
+    id: RaftId,
+    accepts_loss: bool,
+) -> Result<Exit> {
+    if !accepts_loss && runs_after_its_farewell(client, id).await {
+        return Err(Error::invalid(describe_risk(&word_for(&before.members, id))));
+    }
+    if let Err(error) = request_removal(client, id, accepts_loss).await {
         // The response may be lost with the removed node. A second command would not find the
         // member any more, so this one has to warn.
         let shows_removal = |status: &MemberStatus| match status.raft.id == id {
             true => status.raft.is_removed,
             false => status.raft.applied > before.raft.applied && !status.members.contains_key(&id),
         };
-        let is_removed = error.outcome() == Some(Outcome::Unknown)
+        // Once the loss is accepted, a replacement that has waited may also be faster.
+        let is_removed = (accepts_loss || error.outcome() == Some(Outcome::Unknown))
             && status_of_each_node(client).await.iter().any(|status| shows_removal(status));
         if !is_removed {
             return Err(error);
@@ -129,6 +142,39 @@ async fn remove(client: &Client, before: &MemberStatus, id: RaftId) -> Result<Ex
     }
     say!("done");
     Ok(Exit::Done)
+}
+
+/// Asks for a removal. Accepts the loss of writes only if the leader finds no way without it.
+async fn request_removal(client: &Client, id: RaftId, accepts_loss: bool) -> Result<u64> {
+    let is_refusal = |error: &Error| error.detail("reason") == Some(&"unconfirmed_writes".into());
+    let mut result = client.change(vec![MemberChange::Remove(id)], TIMEOUT).await;
+    let deadline = Instant::now() + TIMEOUT;
+    while accepts_loss && result.as_ref().is_err_and(is_refusal) && Instant::now() < deadline {
+        client.accept_loss(id, TIMEOUT).await?;
+        tokio::time::sleep(CONFIRMATION_PERIOD).await;
+        result = client.change(vec![MemberChange::Remove(id)], TIMEOUT).await;
+    }
+    result
+}
+
+/// Returns true if a member has started again where only clients reach it, and has durable entries.
+///
+/// The other members then still trust its farewell.
+async fn runs_after_its_farewell(client: &Client, id: RaftId) -> bool {
+    let question = ClientRequest::HasWritesOf(id);
+    let (answers, statuses) = tokio::join!(
+        client.ask_each_node(&question, TIMEOUT),
+        client.ask_each_node(&ClientRequest::Status, TIMEOUT)
+    );
+    let is_trusted = answers.iter().any(|(_, answer)| *answer == Some(ClientResponse::Has(true)));
+    let runs = statuses.iter().any(|(_, response)| {
+        let Some(ClientResponse::Status(status)) = response else { return false };
+        let durable = status.crdt.as_ref().and_then(|crdt| crdt.spaces.get(&ReplicaKind::Durable));
+        durable.is_some_and(|replica| {
+            replica.status.author.member.0 == id.0 && replica.status.registers > 0
+        })
+    });
+    is_trusted && runs
 }
 
 /// Returns true if a removed member accepts no more CRDT writes, and another node has all of them.

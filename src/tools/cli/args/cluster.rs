@@ -95,10 +95,13 @@ pub enum MemberCommand {
         /// Name or id of the member
         member: String,
     },
-    /// Remove a member permanently; stop its node first, or its last CRDT writes can be lost
+    /// Remove a member permanently, unless durable CRDT writes may exist only on that member
     Remove {
         /// Name or id of the member
         member: String,
+        /// Remove the member even if that loses durable CRDT writes
+        #[arg(long)]
+        accept_loss: bool,
     },
     /// Hand leadership to a voter, and wait until it leads
     TransferLeader {

@@ -1,14 +1,17 @@
 //! Status messages that explain to operators what delays a membership change.
 
 use super::{ClusterView, TOLERANT_VOTERS_MIN, describe_name_conflict};
+use crate::core::gossip::Verdict;
 use crate::core::raft::RaftId;
 use crate::core::types::limits::RAFT_MEMBERS_MAX;
+use crate::network::node::membership::{describe_risk, word_for};
 
 impl ClusterView<'_> {
     /// Describes for operators what is delaying membership changes. Returns None if nothing is.
     pub fn describe_what_blocks_changes(&self) -> Option<String> {
         let messages = [
             self.name_conflict_message(),
+            self.waiting_replacement_message(),
             self.unreachable_voter_message(),
             self.lagging_learner_message(),
             self.unreachable_learner_message(),
@@ -21,6 +24,11 @@ impl ClusterView<'_> {
     fn name_conflict_message(&self) -> Option<String> {
         let (request, owner) = self.name_conflicts().next()?;
         Some(describe_name_conflict(&request.member, owner))
+    }
+
+    fn waiting_replacement_message(&self) -> Option<String> {
+        let lost = self.members_to_replace().find(|id| self.verdict(*id) == Verdict::Refused)?;
+        Some(format!("a replacement waits: {}", describe_risk(&word_for(self.members, lost))))
     }
 
     /// Returns a message about the voter that has been unreachable longest, or None.

@@ -211,6 +211,7 @@ impl Cluster {
             reachability,
             join_requests: join_requests.iter().collect(),
             unconfirmed: self.unconfirmed.clone(),
+            verdicts: &BTreeMap::new(),
             config: &self.config,
         })
     }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use super::{ReplicaDisk, ReplicaDriver};
 use crate::core::crdt::MemberId;
-use crate::core::gossip::KnownPeer;
+use crate::core::gossip::{KnownPeer, ReplicaKind};
 use crate::core::raft::RaftId;
 use crate::core::types::clock::{Now, UnixMillis};
 use crate::network::node::metadata::{GossipPeer, GossipView, PublishedMetadata};
-use crate::network::node::namespace_settings::PackedSetting;
+use crate::network::node::namespace_settings::{PackedSetting, unpack};
 use crate::network::node::replica_driver::REPLICA_KINDS;
 use crate::network::node::replica_driver::durability::MemberSettings;
 use crate::network::protocol::{CrdtStatus, PeerStatus, ReplicaStatus};
@@ -71,6 +71,20 @@ impl ReplicaDriver {
         if decisions != *self.durability {
             self.durability = Arc::new(decisions);
         }
+    }
+
+    /// Tells the Raft driver which members it may remove.
+    pub(super) fn judge_removals(&mut self, now: Now) {
+        let members = self.context.members.borrow();
+        let members = &members.list.members;
+        let view = self.context.gossip.borrow();
+
+        // A node that loses the vote on `durable` has still accepted writes while it was alone.
+        let settings = members.iter().filter_map(|id| last_heard_settings(view.as_ref(), *id));
+        let mut kinds = settings.flatten().map(|setting| unpack(*setting).1);
+        let is_store_configured = kinds.any(|kind| kind == ReplicaKind::Durable)
+            || self.context.options.namespaces.values().any(|kind| *kind == ReplicaKind::Durable);
+        self.channels.removals.serve(&mut self.gossip_node, members, is_store_configured, now);
     }
 
     /// Returns the status of the replicas and of gossip, for clients and monitoring.
