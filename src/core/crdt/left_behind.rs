@@ -3,10 +3,11 @@
 //! Such a store would look empty, so it refuses calls until its entries have moved:
 //! 1. `plimsoll copy` reads the old entries in the order of their keys, and writes each to the store.
 //! 2. The store accepts only that write, and the node then deletes the old entry.
-//! 3. So until the move is complete, each key of the store precedes all old keys.
+//! 3. So until the move is complete, each entry of the store precedes all old keys, and is younger.
 //!
-//! A store with any other key is in use, and serves: earlier releases kept the old entries after a
-//! copy. The rule needs nothing but the two replicas, so it also holds on a node that joins later.
+//! Any other store is in use, and serves: earlier releases kept the old entries after a copy, and a
+//! new node with the wrong setting accepts writes until it hears the others. The rule needs nothing
+//! but the two replicas, so it also holds on a node that joins later.
 
 use super::entry::Entry;
 use super::lww::LwwMap;
@@ -24,10 +25,13 @@ pub(crate) struct LeftBehind<'a> {
 impl<'a> LeftBehind<'a> {
     /// Returns None if the store of a keyspace in the replica `new` may serve calls.
     pub fn find(old: &'a LwwMap, new: &LwwMap, keyspace: &str, now: UnixMillis) -> Option<Self> {
-        let next = old.first_in_keyspace(KeyRef { keyspace, key: b"" }, now)?;
+        let beginning = KeyRef { keyspace, key: b"" };
+        let next = old.first_in_keyspace(beginning, now)?;
         let next_key = next.key();
         let start = KeyRef { keyspace, key: next_key.key().as_bytes() };
-        let is_in_use = new.first_in_keyspace(start, now).is_some();
+        let has_later_key = new.first_in_keyspace(start, now).is_some();
+        let first = new.first_in_keyspace(beginning, now);
+        let is_in_use = has_later_key || first.is_some_and(|first| first.stamp() < next.stamp());
         (!is_in_use).then_some(Self { old, next })
     }
 
