@@ -239,7 +239,7 @@ impl Client {
     /// Sends a request once to each node, on a new connection.
     ///
     /// Returns each address with its response, if that arrives in time.
-    #[cfg(feature = "cli")]
+    #[cfg(feature = "store")]
     pub(crate) async fn ask_each_node(
         &self,
         request: &ClientRequest,
@@ -433,6 +433,21 @@ impl Client {
             Ok(response) => Err(response_to_error(response)),
             Err(failure) => Err(failure.to_error()),
         }
+    }
+
+    /// Lets the cluster remove a member within the next 30 s, even if that loses durable CRDT writes.
+    ///
+    /// The leader hears of it a moment later, so repeat a [`Client::change`] that is still refused.
+    ///
+    /// # Errors
+    /// `UNAVAILABLE` if no node takes the request.
+    #[cfg(feature = "store")]
+    pub async fn accept_loss(&self, member: RaftId, timeout: Duration) -> Result<()> {
+        let answers = self.ask_each_node(&ClientRequest::AcceptLoss(member), timeout).await;
+        if answers.iter().any(|(_, answer)| *answer == Some(ClientResponse::Has(true))) {
+            return Ok(());
+        }
+        Err(Error::unavailable("no node has accepted the loss; name a node newer than 0.1.3"))
     }
 
     /// Starts to transfer leadership to a voter. [`Client::status`] shows when the new leader is

@@ -35,6 +35,7 @@ const SETTLE: u8 = 12;
 const STORES: u8 = 13;
 const HAS_WRITES_OF: u8 = 14;
 const PAGE_OF_MOMENT: u8 = 15;
+const ACCEPT_LOSS: u8 = 16;
 
 /// Minimum encoded size of a membership change, in bytes.
 const CHANGE_BYTES_MIN: usize = 9;
@@ -70,6 +71,8 @@ pub enum ClientRequest {
     Status,
     /// Request to change the membership of the cluster.
     Change(Vec<MemberChange>),
+    /// Allows the removal of a member whose durable CRDT writes may be lost. An older node closes the connection.
+    AcceptLoss(RaftId),
     /// Request to transfer leadership to a voter.
     Transfer(RaftId),
     /// Request for a backup: a snapshot of the state machine.
@@ -173,6 +176,10 @@ impl ClientRequest {
                     write_change(writer, change);
                 }
             }
+            Self::AcceptLoss(member) => {
+                writer.byte(ACCEPT_LOSS);
+                writer.fixed(member.0);
+            }
             Self::Transfer(new_leader) => {
                 writer.byte(TRANSFER_LEADERSHIP);
                 writer.fixed(new_leader.0);
@@ -217,6 +224,7 @@ impl ClientRequest {
             WATCH => Self::decode_watch(reader)?,
             STATUS => Self::Status,
             CHANGE_MEMBERS => Self::Change(decode_member_changes(reader)?),
+            ACCEPT_LOSS => Self::AcceptLoss(RaftId::read(reader)?),
             TRANSFER_LEADERSHIP => Self::Transfer(RaftId::read(reader)?),
             HAS_WRITES_OF => Self::HasWritesOf(RaftId::read(reader)?),
             PAGE_OF_MOMENT => {

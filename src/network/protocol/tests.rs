@@ -124,6 +124,7 @@ fn client_frames() -> Vec<(&'static str, ClientFrame)> {
         ("transfer", request(ClientRequest::Transfer(RaftId(0xe5)))),
         ("backup", request(ClientRequest::Backup)),
         ("replica backup", request(ClientRequest::ReplicaBackup)),
+        ("accept loss", request(ClientRequest::AcceptLoss(RaftId(0x0707_0707_0707_0707)))),
         ("settle", request(ClientRequest::Settle)),
         ("has writes of", request(ClientRequest::HasWritesOf(RaftId(0x0707_0707_0707_0707)))),
         ("stores", request(ClientRequest::Stores(super::StoresQuery::Named("app".into())))),

@@ -31,14 +31,17 @@ use std::time::Duration;
 
 use madsim::runtime::Handle;
 use madsim::time::{sleep, timeout};
+use plimsoll::client::Client;
 use tokio::sync::mpsc::unbounded_channel;
 
 use super::event_log::{EventKind, EventLog};
 use super::faults::{FaultKind, FaultRates};
 use super::proxy::{
-    PROXY_IP, client_listen_address, client_proxy_address, member_listen_address,
+    OPERATOR, PROXY_IP, client_listen_address, client_proxy_address, member_listen_address,
     member_proxy_address,
 };
+use super::remote_clients::client_options;
+use super::removals::accept_loss_until_replaced;
 use super::report::{Report, simulate};
 use super::runtime::{now, spawn_in};
 use super::schedule::{Fault, Schedule};
@@ -206,6 +209,13 @@ impl Run {
         self.run_for(length).await?;
         self.shared.lock().founder = None;
         self.faults.erase(fault.host, Duration::ZERO);
+
+        // The cluster has a durable store, so the new node waits for the operator.
+        if let Some(&lost) = self.shared.lock().members.get(&fault.host) {
+            let operator = Client::new(client_options(OPERATOR, REMOTE));
+            let process = self.shared.computers.create_process(REMOTE);
+            spawn_in(process, accept_loss_until_replaced(operator, lost));
+        }
         Ok(())
     }
 

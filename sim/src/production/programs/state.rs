@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use madsim::task::NodeId as ProcessId;
+use plimsoll::crdt::MemberId;
 use plimsoll::kv::Write;
 use plimsoll::node::NodeObserver;
 use plimsoll::raft::steps::Event;
@@ -103,6 +104,8 @@ pub(super) struct State {
     pub last_ballast: Option<Duration>,
     /// The computer that is configured to found a cluster of its own.
     pub founder: Option<u8>,
+    /// Id of the member that each computer has last run, which is never such a founder.
+    pub members: BTreeMap<u8, RaftId>,
     /// True while such a founder waits for the end of the other faults.
     pub expects_founder: bool,
     /// Last time at which a process has ended without closing its engine.
@@ -140,6 +143,7 @@ impl Shared {
             meetings: Meetings::new(),
             last_ballast: None,
             founder: None,
+            members: BTreeMap::new(),
             expects_founder: false,
             last_crash: Duration::ZERO,
             has_write_in_doubt: false,
@@ -253,6 +257,10 @@ impl NodeObserver for Observer {
     fn raft_events(&self, cluster: ClusterId, events: &[Event]) {
         let state = &mut *self.shared.lock();
         state.steps.check_events(cluster, events, state.event_log.last_time(), |id| id.to_string());
+    }
+
+    fn replicas_starting(&self, member: MemberId, _start: u64) {
+        self.shared.lock().members.insert(self.computer, RaftId(member.0));
     }
 
     fn progress(&self, change: &StateChange) {

@@ -372,6 +372,10 @@ impl RunningRequest {
             ClientRequest::Change(member_changes) => {
                 self.change_cluster(Request::Change(member_changes)).await
             }
+            ClientRequest::AcceptLoss(member) => {
+                self.node.crdt().accept_loss(member);
+                Ok(ClientResponse::Has(true))
+            }
             ClientRequest::Transfer(new_leader) => {
                 self.change_cluster(Request::Transfer(new_leader)).await
             }

@@ -17,7 +17,7 @@ use super::node::OpenNode;
 use super::node_options::replica_options;
 use super::supervised::{Call, PATIENCE, SupervisedNode};
 use crate::core::crdt::ReplicaRejection;
-use crate::core::kv::{SessionId, SessionStamp, StateMachine};
+use crate::core::kv::{KeyRef, SessionId, SessionStamp, StateMachine};
 use crate::core::policy::Rights;
 use crate::core::raft::log_time::LeaderClock;
 use crate::core::supervisor::Role;
@@ -130,9 +130,21 @@ impl ReplicatedStore {
                 }
             }
             Kind::Crdt { durable: false } => {
-                (self.node.is_standalone() && !folders.are_locked()).then_some(Source::Empty)
+                let is_stopped = self.node.is_standalone() && !folders.are_locked();
+                // A store that was durable before is not empty. Its node tells the caller what to do.
+                (is_stopped && !self.has_durable_entries().await).then_some(Source::Empty)
             }
         })
+    }
+
+    /// Returns true if the files of the durable replica have an entry in this store's keyspace.
+    async fn has_durable_entries(&self) -> bool {
+        let options = replica_options(&self.node.options().crdt);
+        let saved = self.node.saved_replica.get_or_load(move |files| read_replica(files, options));
+        // Damage to those files is no concern of a volatile store.
+        let Ok(Some(replica)) = saved.await else { return false };
+        let start = KeyRef { keyspace: self.keyspace.as_str(), key: b"" };
+        replica.map().first_in_keyspace(start, RawWallClock.now()).is_some()
     }
 
     fn reads_after_removal(&self) -> bool {

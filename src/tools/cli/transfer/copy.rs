@@ -122,7 +122,12 @@ impl Copy {
         }
         let converted = self.target.convert(item)?;
         // A dry run also reads the entry, because this checks the key by the rules of the target.
-        let replaces = self.target.read(&converted).await?.is_some();
+        let replaces = match self.target.read(&converted).await {
+            Ok(found) => found.is_some(),
+            // A CRDT store whose setting `durable` has changed waits for this very copy.
+            Err(error) if error.detail("reason") == Some(&"old_data".into()) => false,
+            Err(error) => return Err(error),
+        };
         if !self.is_dry_run {
             self.target.write(std::slice::from_ref(&converted)).await?;
             self.verify(&converted, item.expires_at).await?;
