@@ -174,6 +174,10 @@ fn store_with_a_changed_setting_refuses_calls_until_its_entries_are_copied_or_dr
     for key in ["a", "b", "c"] {
         cluster.succeed(0, &["set", STORE, key, "old"]);
     }
+    // The tombstones of these entries make the later steps of the move use a bookmark.
+    let line = |number| format!("{{\"key\":\"b{number}\",\"value\":1}}\n");
+    fs::write(cluster.folder.path().join("more"), (0..100).map(line).collect::<String>()).unwrap();
+    cluster.succeed(0, &["import", STORE, "more"]);
 
     cluster.change_durable(true);
     let copy = format!("plimsoll copy {volatile} {durable}");
@@ -196,7 +200,7 @@ fn store_with_a_changed_setting_refuses_calls_until_its_entries_are_copied_or_dr
     assert!(cluster.cli_at([0], &["copy", volatile, durable, "--prefix", "a"]).0);
     prints(&cluster, 0, &["get", STORE, "b"], &copy);
     let (is_done, text) = cluster.cli_at([0], &["copy", volatile, durable]);
-    assert!(is_done && text.contains("copied 2 entries"), "{text}");
+    assert!(is_done && text.contains("copied 102 entries"), "{text}");
     for node in 0..3 {
         assert_eq!(cluster.succeed(node, &["get", STORE, "c"]), "old");
     }

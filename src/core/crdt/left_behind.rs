@@ -23,11 +23,11 @@ pub(crate) struct LeftBehind<'a> {
 }
 
 impl<'a> LeftBehind<'a> {
-    /// Returns None if the store of a keyspace in the replica `new` may serve calls.
-    pub fn find(old: &'a LwwMap, new: &LwwMap, keyspace: &str, now: UnixMillis) -> Option<Self> {
-        let beginning = KeyRef { keyspace, key: b"" };
-        let next = old.first_in_keyspace(beginning, now)?;
+    /// Returns None if a store in the replica `new` may serve calls. `next` is its first live entry in `old`.
+    pub fn find(old: &'a LwwMap, next: &'a Entry, new: &LwwMap, now: UnixMillis) -> Option<Self> {
         let next_key = next.key();
+        let keyspace = next_key.keyspace();
+        let beginning = KeyRef { keyspace, key: b"" };
         let start = KeyRef { keyspace, key: next_key.key().as_bytes() };
         let has_later_key = new.first_in_keyspace(start, now).is_some();
         let first = new.first_in_keyspace(beginning, now);

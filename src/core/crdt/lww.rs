@@ -304,13 +304,21 @@ impl LwwMap {
     #[cfg(feature = "node")]
     pub(crate) fn first_in_keyspace(&self, start: KeyRef<'_>, now: UnixMillis) -> Option<&Entry> {
         let now = self.expiry_clock.max(now);
+        self.rest_of_keyspace(start).find(|entry| entry.is_visible(now))
+    }
+
+    /// Returns the entries of a keyspace from the key `start` onwards, also deleted and expired ones.
+    #[cfg(feature = "node")]
+    pub(crate) fn rest_of_keyspace<'a>(
+        &'a self,
+        start: KeyRef<'_>,
+    ) -> impl Iterator<Item = &'a Entry> + use<'a> {
         let first = [start.keyspace.as_bytes(), b"\0", start.key].concat();
-        let prefix = &first[..=start.keyspace.len()];
+        let prefix_bytes = start.keyspace.len() + 1;
         self.by_key
             .range::<_, [u8]>((Bound::Included(&first[..]), Bound::Unbounded))
             .map(|indexed| self.full_entry(indexed))
-            .take_while(|entry| entry.key_bytes().starts_with(prefix))
-            .find(|entry| entry.is_visible(now))
+            .take_while(move |entry| entry.key_bytes().starts_with(&first[..prefix_bytes]))
     }
 
     /// Returns all entries, sorted by key.

@@ -137,12 +137,12 @@ pub(crate) use readiness::Readiness;
 #[cfg(simulated)]
 #[doc(hidden)]
 pub use readiness::Readiness;
-use replica_driver::ClusterMembers;
 pub use replica_driver::CrdtHandle;
 #[cfg(feature = "cli")]
 pub(crate) use replica_driver::rebuild_replica;
 #[cfg(feature = "store")]
 pub(crate) use replica_driver::rejection_error;
+use replica_driver::{ClusterMembers, open_disk};
 #[cfg(feature = "cli")]
 pub(crate) use restore::NewCluster;
 #[cfg(feature = "cli")]
@@ -250,12 +250,10 @@ impl ClusterNode {
         let mut monitor = HealthMonitor::default();
         let disk_timer = monitor.watch_disk(&raft, DiskContent::RaftLog);
         let (storage, recovered, identity) = open_storage(raft, options.storage, random.id).await?;
-        let mut disk = None;
-        if let Some(crdt) = crdt {
-            let opening =
-                replica_driver::open_disk(crdt, &mut monitor, &options, &identity, &alarm);
-            disk = Some(opening.await?);
-        }
+        let disk = match crdt {
+            Some(crdt) => Some(open_disk(crdt, &mut monitor, &options, &identity, &alarm).await?),
+            None => None,
+        };
 
         // Raft publishes the members to the CRDT replicas, and gossip reports which nodes are up.
         let members = ClusterMembers { cluster: identity.cluster, ..ClusterMembers::default() };

@@ -6,20 +6,18 @@
 use std::path::Path;
 
 use super::backup::{Contents, KV_NAME, Selection, TableCopy, with_remedy};
+use super::backup_scope::reason_to_leave_out;
 use super::resources::{Databases, create_databases};
+use crate::adapters::sql::SqliteNamespaces;
 use crate::adapters::sql::payload::JsonColumn;
-use crate::adapters::sql::{SqliteFile, SqliteNamespaces};
 use crate::core::kv_api::Backend as _;
 use crate::core::policy::Rights;
 use crate::core::types::clock::Clock as _;
 use crate::core::types::entry::ListQuery;
 use crate::core::types::error::Result;
 use crate::network::node::{SqlTable, TableKind};
-use crate::stores::config::{Config, EntryKind, RegistryEntry, SqlStoreEntry};
+use crate::stores::config::{Config, EntryKind, SqlStoreEntry};
 use crate::stores::store::RawWallClock;
-
-/// File of the cache that the Python package keeps for Django.
-pub(crate) const DJANGO_CACHE: &str = "django-cache.db";
 
 impl Contents {
     pub(super) async fn add_tables(
@@ -101,23 +99,6 @@ impl Contents {
         Ok(())
     }
 }
-
-/// Returns why no backup ever contains an SQL store, or None if the store belongs into it.
-pub(super) fn reason_to_leave_out(
-    entries: &[RegistryEntry],
-    store: &SqlStoreEntry,
-) -> Option<&'static str> {
-    let database = entries.iter().find(|entry| entry.id() == store.database())?;
-    let EntryKind::SqliteDatabase(options) = database.kind() else { return None };
-    match &options.file {
-        SqliteFile::Memory => Some("which is in memory"),
-        SqliteFile::Path(file) if file.ends_with(DJANGO_CACHE) => Some(DJANGO_CACHE_REASON),
-        SqliteFile::Path(_) => None,
-    }
-}
-
-pub(crate) const DJANGO_CACHE_REASON: &str =
-    "which is Django's cache: a restored cache would revive sessions after their logout";
 
 fn share_rows(first: &SqlStoreEntry, second: &SqlStoreEntry) -> bool {
     first.database() == second.database()

@@ -16,12 +16,14 @@
 //! - `replicated` is such a store. It reads the files, through a `folder_cache`, while nobody serves them.
 //! - `supervised` finds or starts the node for its calls.
 //! - `node` is a client or a `running_node`, which has `node_options` and `node_folders`.
-//! - `backup`, with `backup_tables`, and `status_json` serve programs and the command line alike.
+//! - `backup`, with `backup_scope` and `backup_tables`, and `status_json` serve programs and the command line alike.
 
 #[cfg(feature = "node")]
 pub(crate) mod backup;
 #[cfg(all(feature = "node", feature = "sql"))]
-pub(crate) mod backup_tables;
+pub(crate) mod backup_scope;
+#[cfg(all(feature = "node", feature = "sql"))]
+mod backup_tables;
 #[cfg(feature = "explore")]
 mod explored;
 #[cfg(feature = "node")]

@@ -138,7 +138,7 @@ pub(crate) fn configured_stores(entries: &[RegistryEntry]) -> Vec<StoreRow> {
             EntryKind::CrdtStore(it) => (StoreKind::Volatile, it.keyspace.as_str()),
             #[cfg(feature = "sql")]
             EntryKind::SqlStore(store)
-                if super::backup_tables::reason_to_leave_out(entries, store).is_none() =>
+                if super::backup_scope::reason_to_leave_out(entries, store).is_none() =>
             {
                 (StoreKind::Unreplicated, store.options().table.as_str())
             }

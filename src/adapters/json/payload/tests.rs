@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::core::types::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
-use crate::core::types::value::{Encoded, Table, TableKey};
+use crate::core::types::value::{Encoded, TableKey};
 
 fn json(value: &Value) -> String {
     String::from_utf8(encode(value).expect("within the limits")).expect("JSON is UTF-8")

@@ -9,7 +9,7 @@ use crate::network::protocol::NodeStatus;
 use crate::stores::config::{Config, LuatProject};
 use crate::stores::engine::Plimsoll;
 use crate::stores::engine::backup::{Contents, Selection, Source, Written};
-use crate::stores::engine::backup_tables::{DJANGO_CACHE, DJANGO_CACHE_REASON};
+use crate::stores::engine::backup_scope::{DJANGO_CACHE, DJANGO_CACHE_REASON};
 use crate::tools::cli::Exit;
 use crate::tools::cli::args::BackupArgs;
 use crate::tools::cli::output::{progress, say, warning};
