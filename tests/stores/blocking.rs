@@ -244,6 +244,8 @@ fn blocking_handle_has_every_method_of_the_async_handle() {
     let mut wanted = methods(&["src/stores/store/handle.rs", "src/stores/store/typed.rs"]);
     // These make handles, which is the engine's part here.
     assert!(wanted.remove("new") && wanted.remove("with_rights"));
+    // This one is hidden, and public only for the simulator.
+    assert!(wanted.remove("scan"));
     // Their files also have the methods of other types.
     wanted.extend(
         ["update", "increment", "items", "get_many", "set_many", "delete_many"].map(String::from),

@@ -346,8 +346,8 @@ impl StoreHandle {
     ///
     /// # Errors
     /// `PERMISSION_DENIED` if the caller may write no key.
-    #[doc(hidden)]
-    pub async fn raise_tokens(&self, floor: u64) -> Result<bool> {
+    #[cfg(feature = "cli")]
+    pub(crate) async fn raise_tokens(&self, floor: u64) -> Result<bool> {
         let store = self.store()?;
         self.shared.rights.check(Permission::KeySet, Subject::SomeKey)?;
         store.raise_tokens(floor).await
