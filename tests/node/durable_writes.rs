@@ -174,10 +174,6 @@ fn store_with_a_changed_setting_refuses_calls_until_its_entries_are_copied_or_dr
     for key in ["a", "b", "c"] {
         cluster.succeed(0, &["set", STORE, key, "old"]);
     }
-    // The tombstones of these entries make the later steps of the move use a bookmark.
-    let line = |number| format!("{{\"key\":\"b{number}\",\"value\":1}}\n");
-    fs::write(cluster.folder.path().join("more"), (0..100).map(line).collect::<String>()).unwrap();
-    cluster.succeed(0, &["import", STORE, "more"]);
 
     cluster.change_durable(true);
     let copy = format!("plimsoll copy {volatile} {durable}");
@@ -200,7 +196,7 @@ fn store_with_a_changed_setting_refuses_calls_until_its_entries_are_copied_or_dr
     assert!(cluster.cli_at([0], &["copy", volatile, durable, "--prefix", "a"]).0);
     prints(&cluster, 0, &["get", STORE, "b"], &copy);
     let (is_done, text) = cluster.cli_at([0], &["copy", volatile, durable]);
-    assert!(is_done && text.contains("copied 102 entries"), "{text}");
+    assert!(is_done && text.contains("copied 3 entries"), "{text}");
     for node in 0..3 {
         assert_eq!(cluster.succeed(node, &["get", STORE, "c"]), "old");
     }
@@ -210,9 +206,17 @@ fn store_with_a_changed_setting_refuses_calls_until_its_entries_are_copied_or_dr
 
     cluster.change_durable(false);
     prints(&cluster, 0, &["list", STORE], &format!("plimsoll copy {durable} {volatile}"));
+    // A move that is given up has taken nothing from the disk.
+    assert!(cluster.cli_at([0], &["copy", durable, volatile, "--prefix", "a"]).0);
+    cluster.change_durable(true);
+    for key in ["a", "b"] {
+        assert_eq!(cluster.succeed(0, &["get", STORE, key]), "old");
+    }
+
+    cluster.change_durable(false);
     let (is_done, text) = cluster.cli_at([0], &["delete", durable, "--prefix", "", "--yes"]);
     assert!(is_done, "{text}");
-    prints(&cluster, 0, &["get", STORE, "a"], "absent");
+    prints(&cluster, 0, &["get", STORE, "b"], "absent");
 }
 
 #[test]

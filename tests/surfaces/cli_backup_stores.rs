@@ -124,6 +124,11 @@ fn restore_into_a_folder_writes_nowhere_else() {
     assert_eq!(succeed(&new, "export app:records"), LINES);
     assert_eq!(succeed(&new, "get kv:posts p").trim(), "text");
 
+    // Only a configuration knows the stores in another file.
+    fs::write(old.path().join(".plimsoll/app.db"), "").unwrap();
+    refuse(&old, "backup other --folder .plimsoll", "--without app.db");
+    succeed(&old, "backup other --folder .plimsoll --without app.db");
+
     // The file of KV does not make a backup of a misspelled folder look right.
     refuse(&old, "backup other --folder .plimsol", "no data folder");
 }
@@ -174,6 +179,10 @@ fn backup_fails_before_writing_if_a_store_cannot_be_read() {
     assert_eq!(ran.stdout, "");
     refuse(&folder, "backup saved --without app:record", "--without app:records");
     succeed(&folder, "backup saved --without app:records");
+
+    fs::remove_file(folder.path().join(".plimsoll/records.db")).unwrap();
+    let ran = run(&folder, &["backup", "saved"]);
+    assert!(ran.code == 0 && ran.stderr.contains("app:records has no table"), "{ran:?}");
 }
 
 #[test]

@@ -300,25 +300,17 @@ impl LwwMap {
             .filter(move |entry| entry.is_visible(now))
     }
 
-    /// Returns the first live entry from the key `start` onwards, without a look at other keyspaces.
+    /// Returns the entries of a keyspace whose keys follow `after`, also deleted and expired ones.
     #[cfg(feature = "node")]
-    pub(crate) fn first_in_keyspace(&self, start: KeyRef<'_>, now: UnixMillis) -> Option<&Entry> {
-        let now = self.expiry_clock.max(now);
-        self.rest_of_keyspace(start).find(|entry| entry.is_visible(now))
-    }
-
-    /// Returns the entries of a keyspace from the key `start` onwards, also deleted and expired ones.
-    #[cfg(feature = "node")]
-    pub(crate) fn rest_of_keyspace<'a>(
+    pub(crate) fn keyspace_after<'a>(
         &'a self,
-        start: KeyRef<'_>,
-    ) -> impl Iterator<Item = &'a Entry> + use<'a> {
-        let first = [start.keyspace.as_bytes(), b"\0", start.key].concat();
-        let prefix_bytes = start.keyspace.len() + 1;
-        self.by_key
-            .range::<_, [u8]>((Bound::Included(&first[..]), Bound::Unbounded))
-            .map(|indexed| self.full_entry(indexed))
-            .take_while(move |entry| entry.key_bytes().starts_with(&first[..prefix_bytes]))
+        keyspace: &str,
+        after: &[u8],
+    ) -> impl DoubleEndedIterator<Item = &'a Entry> + use<'a> {
+        let start = [keyspace.as_bytes(), b"\0", after].concat();
+        let end = [keyspace.as_bytes(), b"\x01"].concat();
+        let bounds = (Bound::Excluded(&start[..]), Bound::Excluded(&end[..]));
+        self.by_key.range::<_, [u8]>(bounds).map(|indexed| self.full_entry(indexed))
     }
 
     /// Returns all entries, sorted by key.

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
-use tokio::time::Instant;
 
 use super::replica_driver::{CrdtHandle, old_data_error, rejection_error};
 use crate::core::crdt::{Replica, VisibleValue, WriteResult};
@@ -18,7 +17,7 @@ use crate::core::types::error::{Cause, Error, ErrorKind, Outcome, Result};
 use crate::core::types::keyspace::Keyspace;
 use crate::core::types::limits::exceeds;
 use crate::core::types::value::Encoded;
-use crate::network::protocol::{ClientResponse, ReplicaRequest, ReplicaWriteResult, time_left};
+use crate::network::protocol::{ClientResponse, ReplicaRequest, ReplicaWriteResult};
 
 /// Threshold above which a key scan moves to a separate thread, so as not to stall the async
 /// runtime.
@@ -114,7 +113,7 @@ fn check_old_data(replicas: &CrdtHandle, kind: ReplicaKind, namespace: &str) -> 
     refusal.map_or(Ok(()), Err)
 }
 
-/// Writes a value. If that copies an entry which the store has left behind, it deletes the original.
+/// Writes a value. A store that has left entries behind accepts only their copies.
 pub(crate) async fn put(
     replicas: &CrdtHandle,
     kind: ReplicaKind,
@@ -123,18 +122,12 @@ pub(crate) async fn put(
     ttl: Option<Ttl>,
     timeout: Duration,
 ) -> Result<ReplicaWriteResult> {
-    let deadline = Instant::now() + timeout;
-    let is_move = replicas
-        .with_left_behind(kind, key.keyspace(), |old| old.is_moved_by(&key, &value, ttl.is_some()));
-    if is_move == Some(false) {
+    let is_copy =
+        replicas.with_left_behind(kind, key.keyspace(), |old| old.is_copied_by(&key, &value));
+    if is_copy == Some(false) {
         return Err(old_data_error(kind, key.keyspace()).with_outcome(Outcome::None));
     }
-    let written = replicas.put(kind, key.clone(), value, ttl, timeout).await?;
-    if is_move == Some(true) {
-        let deleted = replicas.delete(kind.other(), key, time_left(deadline)).await;
-        deleted.map_err(|error| error.with_outcome(Outcome::Unknown))?;
-    }
-    Ok(to_client_result(&written))
+    Ok(to_client_result(&replicas.put(kind, key, value, ttl, timeout).await?))
 }
 
 /// Deletes a key.
@@ -157,7 +150,7 @@ pub(crate) fn get(
 ) -> Result<Option<VisibleValue>> {
     let look_up = |replica: &Replica| replica.visible_value(key, replicas.wall());
     let found = replicas.with_replica(kind, look_up)?.map_err(rejection_error)?;
-    // `plimsoll copy` verifies each entry that it has moved.
+    // `plimsoll copy` verifies each entry that it has written.
     if found.is_none() {
         check_old_data(replicas, kind, key.keyspace())?;
     }

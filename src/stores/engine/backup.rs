@@ -67,6 +67,9 @@ pub(crate) struct Contents {
     pub(super) tables: Vec<TableCopy>,
     /// Ids of the SQL stores in the backup, also of those that have no table yet.
     pub(super) sql_stores: Vec<String>,
+    /// Ids of the configured SQL stores whose table does not exist, so that they count as empty.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the program names them"))]
+    pub unwritten: Vec<String>,
     /// Id of each store that stays out, and the reason.
     pub left_out: Vec<(String, &'static str)>,
 }

@@ -29,6 +29,7 @@ impl Contents {
         // A folder that is named without a configuration may be that of the built-in stores.
         if let Some(folder) = super::lone_folder(config).filter(|_| config.has_any_store) {
             self.add_sql_stores(&Config::builtin_records_in(folder), selection).await?;
+            self.unwritten.clear();
         }
         match &selection.kv_file {
             Some(file) if config.kv().is_none() && !selection.excludes(KV_NAME) => {
@@ -76,7 +77,10 @@ impl Contents {
             }
             let opened = store.without_cleanup().store_in(databases[store.database()].clone());
             let moment = opened.moment(&ListQuery::new(), &Rights::unrestricted()).await;
-            let Some(moment) = moment.map_err(|error| with_remedy(error, id))? else { continue };
+            let Some(moment) = moment.map_err(|error| with_remedy(error, id))? else {
+                self.unwritten.push((*id).to_owned());
+                continue;
+            };
             let kind = TableKind::Sql(SqlTable {
                 id: (*id).to_owned(),
                 name: store.options().table.parts().1.to_owned(),

@@ -280,7 +280,8 @@ pub(in crate::network::node) fn old_data_error(kind: ReplicaKind, namespace: &st
         "the namespace {namespace} now has {setting}, but its entries are still in \
          {old}:{namespace}; while its nodes run, move them with `plimsoll copy {old}:{namespace} \
          {new}:{namespace}`, or drop them with `plimsoll delete {old}:{namespace} --prefix '' \
-         --yes`, each with --cluster or --folder"
+         --yes`, each with --cluster or --folder; drop them if you have copied them before, because \
+         they are outdated then"
     );
     Error::invalid(message).with_detail("reason", "old_data")
 }

@@ -10,7 +10,6 @@ use tokio::time::{Instant, timeout};
 
 use super::durability::DurabilityDecisions;
 use super::gossip_queue::GossipSender;
-use super::old_entries::OldEntries;
 use super::writes::{Refusal, Write, WriteAction};
 use super::{ClusterMembers, REPLICA_KINDS, RemovalHandle};
 use crate::core::crdt::{LeftBehind, MemberId, Replica, ReplicaRejection, WriteResult};
@@ -43,7 +42,6 @@ pub struct CrdtHandle {
     /// Queue that passes gossip messages received from other nodes to the CRDT replicas.
     pub(in crate::network::node) gossip: GossipSender,
     pub(in crate::network::node) removals: RemovalHandle,
-    pub(super) old_entries: OldEntries,
     pub(super) published: watch::Receiver<PublishedReplicas>,
     pub(super) clock: Arc<dyn Clock>,
     /// True if the node has a disk for CRDT replicas. Without one, it has no replicas.
@@ -359,10 +357,8 @@ impl CrdtHandle {
             return None;
         }
         let new = copies.readable_replica(kind).ok()?;
-        let old = copies.replicas.get(&kind.other())?.map();
-        let now = self.wall();
-        let next = self.old_entries.first(kind.other(), old, namespace, now)?;
-        LeftBehind::find(old, next, new.map(), now).as_ref().map(read)
+        let old = copies.replicas.get(&kind.other())?;
+        LeftBehind::find(old.map(), new.map(), namespace, self.wall()).as_ref().map(read)
     }
 
     /// Waits until a replica can be read. Also returns if the node has stopped, was removed or has no replicas.

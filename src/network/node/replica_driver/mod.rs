@@ -14,7 +14,6 @@
 //! - `handle` gives the rest of the program access to the replicas; `gossip_queue` receives
 //!   messages.
 //! - `removals` tells the Raft driver which members it may remove.
-//! - `old_entries` finds what a store has left in the other replica.
 //! - `events` writes the log.
 //! - `rebuild` replaces the durable replica of a node that is not running.
 //!
@@ -40,7 +39,6 @@ mod durability;
 mod events;
 mod gossip_queue;
 mod handle;
-mod old_entries;
 #[cfg(feature = "cli")]
 mod rebuild;
 mod removals;
@@ -161,7 +159,6 @@ pub(super) fn channels(
         close_signal: Arc::clone(&close_signal),
         gossip: gossip_sender,
         removals: removal_handle,
-        old_entries: old_entries::OldEntries::default(),
         published: replica_copies.subscribe(),
         clock: Arc::clone(&options.clock),
         has_disk,

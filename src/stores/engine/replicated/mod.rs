@@ -17,7 +17,7 @@ use super::node::OpenNode;
 use super::node_options::replica_options;
 use super::supervised::{Call, PATIENCE, SupervisedNode};
 use crate::core::crdt::ReplicaRejection;
-use crate::core::kv::{KeyRef, SessionId, SessionStamp, StateMachine};
+use crate::core::kv::{SessionId, SessionStamp, StateMachine};
 use crate::core::policy::Rights;
 use crate::core::raft::log_time::LeaderClock;
 use crate::core::supervisor::Role;
@@ -143,8 +143,8 @@ impl ReplicatedStore {
         let saved = self.node.saved_replica.get_or_load(move |files| read_replica(files, options));
         // Damage to those files is no concern of a volatile store.
         let Ok(Some(replica)) = saved.await else { return false };
-        let start = KeyRef { keyspace: self.keyspace.as_str(), key: b"" };
-        replica.map().first_in_keyspace(start, RawWallClock.now()).is_some()
+        let now = RawWallClock.now().max(replica.map().expiry_clock());
+        replica.map().keyspace_after(self.keyspace.as_str(), b"").any(|entry| entry.is_visible(now))
     }
 
     fn reads_after_removal(&self) -> bool {

@@ -1,10 +1,11 @@
 //! `plimsoll backup`: writes the durable stores of a folder, a configuration or a cluster to a file or a pipe.
 
-use std::io;
+use std::{fs, io};
 
-use super::{TIMEOUT, client_of, config_of};
+use super::{TIMEOUT, client_of, cluster_of, config_of};
 use crate::core::gossip::ReplicaKind;
-use crate::core::types::error::Result;
+use crate::core::types::error::{Error, Result};
+use crate::core::types::quote::shell_word;
 use crate::network::protocol::NodeStatus;
 use crate::stores::config::{Config, LuatProject};
 use crate::stores::engine::Plimsoll;
@@ -15,6 +16,9 @@ use crate::tools::cli::args::BackupArgs;
 use crate::tools::cli::output::{progress, say, warning};
 use crate::tools::cli::signals::StopSignal;
 use crate::tools::cli::stdout::write_all;
+
+/// SQLite file of the built-in configuration, which a backup reads in any folder.
+const BUILTIN_DATABASE: &str = "records.db";
 
 /// Runs `plimsoll backup`.
 pub async fn backup(args: BackupArgs) -> Result<Exit> {
@@ -27,6 +31,9 @@ pub async fn backup(args: BackupArgs) -> Result<Exit> {
             // This comes first, because the start of an engine can create empty stores.
             let mut contents = Contents::of(&config, &selection).await?;
             note_django_cache(&config, &mut contents);
+            if args.nodes.config.is_none() {
+                check_unknown_databases(&config, &args, &mut contents)?;
+            }
             (Source::Engine(Plimsoll::open(config).await?), contents)
         }
         None => {
@@ -55,6 +62,33 @@ fn note_django_cache(config: &Config, contents: &mut Contents) {
     }
 }
 
+/// Fails if the data folder has SQLite files whose stores only a configuration knows, unless they are excluded.
+fn check_unknown_databases(
+    config: &Config,
+    args: &BackupArgs,
+    contents: &mut Contents,
+) -> Result<()> {
+    let folder = &cluster_of(config)?.raft.data_dir;
+    // The built-in stores have no folder if only `KV` was written.
+    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let is_database = [".db", ".sqlite", ".sqlite3"].iter().any(|end| name.ends_with(end));
+        if !is_database || name == BUILTIN_DATABASE || name == DJANGO_CACHE {
+            continue;
+        }
+        if !args.without.contains(&name) {
+            return Err(Error::invalid(format!(
+                "{} may hold SQL stores, which the backup would lack; name their configuration with \
+                 --config, or add --without {}",
+                entry.path().display(),
+                shell_word(name.as_bytes())
+            )));
+        }
+        contents.left_out.push((name, "as --without says"));
+    }
+    Ok(())
+}
+
 async fn status_of(source: &Source) -> Result<NodeStatus> {
     match source {
         Source::Cluster(client) => client.status(TIMEOUT).await,
@@ -71,6 +105,9 @@ async fn write_backup(
     contents.check_stores_of_nodes(source, selection).await?;
     for (id, reason) in &contents.left_out {
         progress(&format!("the backup leaves out {id}, {reason}"));
+    }
+    for id in &contents.unwritten {
+        progress(&format!("{id} has no table, so the backup has no entries of it"));
     }
     let Written { target, bytes, has_replica } =
         source.write(contents, &args.file, write_all).await?;

@@ -16,6 +16,7 @@ use super::endpoint::{ConvertedEntry, Endpoint, Item, Opened, TargetClock};
 use super::entries;
 use super::tokens::raise_tokens;
 use crate::core::types::clock::{Clock, UnixMillis};
+use crate::core::types::entry::{Key, ListQuery};
 use crate::core::types::error::{Error, ErrorKind, Result};
 use crate::core::types::quote::shell_word;
 use crate::core::types::value::Value;
@@ -34,12 +35,16 @@ pub async fn copy(args: CopyArgs) -> Result<Exit> {
         target: opened.open_endpoint(&args.to).await?,
         clock: TargetClock::default(),
         is_dry_run: args.dry_run,
+        target_has_waited: false,
         progress: Progress { cursor, ..Progress::default() },
     };
     if !args.dry_run {
         copy.target.warn_if_in_memory(&opened.engine).await;
     }
-    let result = copy.run(args.prefix.as_encoded_bytes()).await;
+    let mut result = copy.run(args.prefix.as_encoded_bytes()).await;
+    if result.is_ok() && copy.target_has_waited && opened.are_twins() && !args.dry_run {
+        result = copy.finish_move().await;
+    }
     if result.is_ok() && copy.progress.cursor.is_empty() {
         copy.source.warn_if_empty(&args.from, &args.location).await;
     }
@@ -71,6 +76,8 @@ struct Copy {
     target: Endpoint,
     clock: TargetClock,
     is_dry_run: bool,
+    /// True if the target is a CRDT store that has refused calls until it gets its old entries.
+    target_has_waited: bool,
     progress: Progress,
 }
 
@@ -125,7 +132,10 @@ impl Copy {
         let replaces = match self.target.read(&converted).await {
             Ok(found) => found.is_some(),
             // A CRDT store whose setting `durable` has changed waits for this very copy.
-            Err(error) if error.detail("reason") == Some(&"old_data".into()) => false,
+            Err(error) if waits_for_old_data(&error) => {
+                self.target_has_waited = true;
+                false
+            }
             Err(error) => return Err(error),
         };
         if !self.is_dry_run {
@@ -135,6 +145,34 @@ impl Copy {
         self.progress.copied += 1;
         self.progress.expiring += usize::from(item.expires_at.is_some());
         self.progress.replaced += usize::from(replaces);
+        Ok(())
+    }
+
+    /// Deletes the old entries of a CRDT store whose setting `durable` has changed, once it has them all.
+    ///
+    /// If they stayed, the store would refuse calls again when it loses its last keys.
+    async fn finish_move(&self) -> Result<()> {
+        let (Endpoint::Store(old), Endpoint::Store(new)) = (&self.source, &self.target) else {
+            return Ok(());
+        };
+        match new.list(&ListQuery::new().limit(1).without_values()).await {
+            // A copy with `--prefix` has brought only some of them.
+            Err(error) if waits_for_old_data(&error) => return Ok(()),
+            listed => listed?,
+        };
+        let mut keys = Vec::new();
+        let mut pages = self.source.pages(b"", b"").await?;
+        while let Some(items) = pages.next().await? {
+            for item in items {
+                keys.push(Key::from_bytes(&item.key)?);
+            }
+        }
+        // In this order, what an interruption leaves looks like an unfinished copy, not like a whole store.
+        for key in keys.iter().rev() {
+            old.delete(key.as_str(), None).await.map_err(|error| {
+                error.context("the copy is complete, but some of the old entries remain; drop them")
+            })?;
+        }
         Ok(())
     }
 
@@ -196,6 +234,10 @@ impl Progress {
             cursor => format!("{so_far}; to resume, use --after {}", shell_word(cursor)),
         }
     }
+}
+
+fn waits_for_old_data(error: &Error) -> bool {
+    error.detail("reason") == Some(&"old_data".into())
 }
 
 fn copy_differs(what: &str) -> Error {

@@ -11,6 +11,7 @@ use crate::core::types::entry::{
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::core::types::value::{Encoded, Shape, Value};
+use crate::network::protocol::StoreKind;
 use crate::stores::config::Config;
 use crate::stores::engine::Plimsoll;
 use crate::stores::store::{Backend, RawWallClock, Scan, StoreHandle};
@@ -71,6 +72,15 @@ impl<'a> Opened<'a> {
         let store = opened.store.clone();
         self.stores.push(opened);
         Ok(Endpoint::Store(store))
+    }
+
+    /// Returns true if the two stores are the volatile and the durable replica of one CRDT namespace.
+    pub fn are_twins(&self) -> bool {
+        let [source, target] = &self.stores[..] else { return false };
+        let (Some((from, source)), Some((to, target))) = (&source.place, &target.place) else {
+            return false;
+        };
+        source == target && ![from, to].contains(&&StoreKind::Raft)
     }
 
     pub async fn close(self) {
