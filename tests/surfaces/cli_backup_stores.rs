@@ -126,7 +126,7 @@ fn restore_into_a_folder_writes_nowhere_else() {
 
     // Only a configuration knows the stores in another file.
     fs::write(old.path().join(".plimsoll/app.db"), "").unwrap();
-    refuse(&old, "backup other --folder .plimsoll", "--without app.db");
+    refuse(&old, "backup other --folder .plimsoll", "--without 'app.db'");
     succeed(&old, "backup other --folder .plimsoll --without app.db");
 
     // The file of KV does not make a backup of a misspelled folder look right.

@@ -203,7 +203,8 @@ fn backup_and_status_work_beside_a_program_and_without_one() {
     for program in [Some(Program::start(&old)), None] {
         let new = tempdir().unwrap();
         let ran = run(&old, &["backup", new.path().join("saved").to_str().unwrap()]);
-        let left_out = ["app:cache", SQL, RAFT, CRDT].map(|id| ran.stderr.contains(id));
+        let is_left_out = |id| ran.stderr.contains(&format!("leaves out {id}"));
+        let left_out = ["app:cache", SQL, RAFT, CRDT].map(is_left_out);
         assert_eq!((ran.code, left_out), (0, [true, false, false, false]), "{ran:?}");
         succeed(&new, &["restore", "saved"]);
         assert_eq!([keys(&new, RAFT), keys(&new, CRDT)], ["k1k2k3"; 2]);
