@@ -62,6 +62,10 @@ impl Contacts {
         self.by_member.get(&member).filter(|contact| !replica.is_outdated(contact.author))
     }
 
+    pub const fn has_heard_anyone(&self) -> bool {
+        self.heard_ms.is_some()
+    }
+
     pub fn is_isolated(&self) -> bool {
         self.heard_ms.is_none_or(|heard_ms| self.age_ms - heard_ms >= ABSENT_AFTER_MS)
     }

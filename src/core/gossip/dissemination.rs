@@ -238,6 +238,15 @@ impl Disseminator {
         Departure::exchange_reports(replica, context);
     }
 
+    pub const fn has_heard_anyone(&self) -> bool {
+        self.contacts.has_heard_anyone()
+    }
+
+    /// Returns true if the last report of a member has said that it is leaving.
+    pub fn has_left(&self, member: MemberId) -> bool {
+        self.contacts.of(member, &self.replica).is_some_and(|contact| contact.is_leaving)
+    }
+
     pub fn may_stop(&mut self, now_ms: u64) -> bool {
         self.departure.as_mut().is_none_or(|it| it.is_over(&self.replica, &self.contacts, now_ms))
     }

@@ -6,6 +6,9 @@
 //! 3. A later start of the sender voids its farewell, because it accepts writes again.
 //! 4. No member hears of a start behind a partition. So a farewell also expires after a few minutes.
 //!
+//! Without its farewell, only the operator can remove a member. So a node that stops repeats the
+//! farewell until a member has confirmed it, and passes on those of others, which it would forget.
+//!
 //! A node that crashes or is cut off delivers no farewell, so nobody confirms its writes. Its last
 //! report would prove nothing, because the node may have acknowledged writes afterwards.
 
@@ -19,6 +22,47 @@ use crate::core::crdt::{MemberId, WriteIdSet};
 /// That is enough for an operator to go from the stop of a node to its removal. The longer a node
 /// has been away, the more likely it has run meanwhile where only its clients could reach it.
 const VALID_MS: u64 = 5 * 60_000;
+
+/// Time between two repetitions of a farewell, in milliseconds.
+const REPEAT_MS: u64 = 200;
+
+/// Longest wait for the confirmation of a farewell, in milliseconds.
+///
+/// In this time, a node notices a broken connection and opens another one, also on a slow link.
+const CONFIRMATION_MS: u64 = 3_000;
+
+/// The same while all other members have left. One of them may have started again just now.
+const SHORT_CONFIRMATION_MS: u64 = 1_000;
+
+/// The farewell of this node.
+#[derive(Debug)]
+pub(super) struct OwnFarewell {
+    pub farewell: Farewell,
+    pub is_confirmed: bool,
+    /// Monotonic time of the first round, in milliseconds.
+    said_ms: u64,
+    next_round_ms: u64,
+}
+
+impl OwnFarewell {
+    pub const fn new(farewell: Farewell, now_ms: u64) -> Self {
+        Self { farewell, is_confirmed: false, said_ms: now_ms, next_round_ms: 0 }
+    }
+
+    pub const fn awaits_confirmation(&self, have_all_left: bool, now_ms: u64) -> bool {
+        let patience_ms = if have_all_left { SHORT_CONFIRMATION_MS } else { CONFIRMATION_MS };
+        !self.is_confirmed && now_ms < self.said_ms + patience_ms
+    }
+
+    /// Returns true if the node has to send the farewell now.
+    pub const fn starts_round(&mut self, now_ms: u64) -> bool {
+        let is_due = self.awaits_confirmation(false, now_ms) && now_ms >= self.next_round_ms;
+        if is_due {
+            self.next_round_ms = now_ms + REPEAT_MS;
+        }
+        is_due
+    }
+}
 
 /// The newest farewell of each sender, since this node has started.
 #[derive(Debug, Default)]
@@ -178,7 +222,7 @@ mod tests {
             let key = QualifiedKey::from_checked("s\0k");
             pair.leaver.put(kind, &key, value, None, pair.now).unwrap();
             while pair.leaver.poll_transmit().is_some() {}
-            pair.leaver.say_farewell();
+            pair.leaver.say_farewell(pair.now);
             pair.deliver();
             assert!(!pair.keeper.has_all_writes_of(LEAVER));
 
@@ -197,7 +241,7 @@ mod tests {
         let value = Encoded::new(&true.into()).unwrap();
         let key = QualifiedKey::from_checked("s\0k");
         pair.leaver.put(ReplicaKind::Durable, &key, value, None, pair.now).unwrap();
-        pair.leaver.say_farewell();
+        pair.leaver.say_farewell(pair.now);
         pair.deliver();
         assert!(!pair.keeper.has_all_writes_of(LEAVER));
 
@@ -206,9 +250,44 @@ mod tests {
     }
 
     #[test]
+    fn node_repeats_a_lost_farewell_and_stops_when_it_is_confirmed() {
+        let mut pair = Pair::new();
+        pair.leaver.say_farewell(pair.now);
+        while pair.leaver.poll_transmit().is_some() {}
+        assert!(!pair.leaver.may_stop(pair.now));
+
+        pair.now.monotonic_ms += REPEAT_MS;
+        pair.leaver.tick(pair.now);
+        pair.deliver();
+        assert!(pair.keeper.has_all_writes_of(LEAVER));
+        assert!(pair.leaver.may_stop(pair.now));
+    }
+
+    #[test]
+    fn node_stops_without_a_confirmation_after_a_while() {
+        let mut pair = Pair::new();
+        pair.leaver.say_farewell(pair.now);
+        pair.now.monotonic_ms += CONFIRMATION_MS - 1;
+        assert!(!pair.leaver.may_stop(pair.now));
+        pair.now.monotonic_ms += 1;
+        assert!(pair.leaver.may_stop(pair.now));
+    }
+
+    #[test]
+    fn last_node_waits_only_briefly() {
+        let mut pair = Pair::new();
+        pair.keeper.leave(pair.now);
+        pair.deliver();
+        pair.leaver.say_farewell(pair.now);
+        assert!(!pair.leaver.may_stop(pair.now));
+        pair.now.monotonic_ms += SHORT_CONFIRMATION_MS;
+        assert!(pair.leaver.may_stop(pair.now));
+    }
+
+    #[test]
     fn new_start_voids_the_farewell() {
         let mut pair = Pair::new();
-        pair.leaver.say_farewell();
+        pair.leaver.say_farewell(pair.now);
         pair.deliver();
         assert!(pair.keeper.has_all_writes_of(LEAVER));
 
@@ -220,7 +299,7 @@ mod tests {
     #[test]
     fn farewell_expires_because_its_sender_may_have_run_unseen() {
         let mut pair = Pair::new();
-        pair.leaver.say_farewell();
+        pair.leaver.say_farewell(pair.now);
         pair.deliver();
 
         pair.now.monotonic_ms += VALID_MS - 1;
@@ -235,7 +314,7 @@ mod tests {
     #[test]
     fn farewell_outlasts_the_removal_until_the_next_change() {
         let mut pair = Pair::new();
-        pair.leaver.say_farewell();
+        pair.leaver.say_farewell(pair.now);
         pair.deliver();
 
         let alone = MemberList { epoch: 2, members: [KEEPER].into() };

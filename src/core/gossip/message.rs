@@ -11,6 +11,7 @@
 //! 6: pause: sender: fixed, time in the inquiry, set of durable writes
 //! 7: relayed farewell: milliseconds for which it still counts, then the fields of type 4
 //! 8: accepted loss: member: fixed
+//! 9: confirmed farewell: the start in that farewell
 //! ```
 //!
 //! An older release counts a type that it lacks as malformed, and ignores the message.
@@ -30,6 +31,7 @@ const INQUIRY: u8 = 5;
 const PAUSE: u8 = 6;
 const RELAYED_FAREWELL: u8 = 7;
 const ACCEPTED_LOSS: u8 = 8;
+const CONFIRMED_FAREWELL: u8 = 9;
 
 // Kinds of replicas.
 const VOLATILE: u8 = 0;
@@ -96,6 +98,10 @@ pub(super) enum RemovalMessage {
         farewell: Farewell,
     },
     AcceptedLoss(MemberId),
+    /// The sender goes on running, and has the receiver's farewell with all its durable writes.
+    ConfirmedFarewell {
+        start: u64,
+    },
 }
 
 /// Ids of all writes of a node, as of its last write.
@@ -278,6 +284,10 @@ impl RemovalMessage {
                 writer.byte(ACCEPTED_LOSS);
                 writer.fixed(member.0);
             }
+            Self::ConfirmedFarewell { start } => {
+                writer.byte(CONFIRMED_FAREWELL);
+                writer.unsigned(*start);
+            }
         }
         writer.finish()
     }
@@ -301,6 +311,9 @@ impl RemovalMessage {
                 farewell: Farewell::read(reader)?,
             },
             ACCEPTED_LOSS => Self::AcceptedLoss(MemberId(reader.fixed("a member")?)),
+            CONFIRMED_FAREWELL => {
+                Self::ConfirmedFarewell { start: reader.unsigned("the number of a start")? }
+            }
             _ => return Ok(None),
         }))
     }

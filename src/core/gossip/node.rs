@@ -16,7 +16,7 @@ use super::call_context::CallContext;
 use super::copying::CopyState;
 use super::dissemination::Disseminator;
 use super::failure_detector::{FailureDetector, KnownPeer};
-use super::farewell::Farewells;
+use super::farewell::{Farewells, OwnFarewell};
 use super::lag::Lag;
 use super::message::{
     Farewell, Message, Outgoing, RemovalMessage, ReplicaKind, encode_failure_detector_packet,
@@ -51,6 +51,7 @@ pub struct Node {
     /// All other members of the cluster. Empty if this node is not a member.
     other_members: BTreeSet<MemberId>,
     farewells: Farewells,
+    own_farewell: Option<OwnFarewell>,
     removals: Removals,
     random: Random,
     /// Messages to send, each with its [`Outgoing::is_bulk`].
@@ -70,6 +71,7 @@ impl Node {
             disseminators: BTreeMap::new(),
             other_members: BTreeSet::new(),
             farewells: Farewells::default(),
+            own_farewell: None,
             removals: Removals::default(),
             // Invert the seed, so that we don't repeat the failure detector's random numbers.
             random: Random::new(!seed),
@@ -170,7 +172,7 @@ impl Node {
                     disseminator.handle(message, context);
                 });
             }
-            Message::Farewell(farewell) => self.farewells.record(farewell, now.monotonic_ms),
+            Message::Farewell(farewell) => self.handle_farewell(farewell, now.monotonic_ms),
             Message::Removal(message) => self.handle_removal_message(message, now.monotonic_ms),
         }
         // A node that has started again may have new writes.
@@ -179,6 +181,18 @@ impl Node {
             sender.is_none_or(|sender| sender.peer.start <= farewell.start)
         });
         Ok(())
+    }
+
+    fn handle_farewell(&mut self, farewell: Farewell, now_ms: u64) {
+        let durable = self.replica(ReplicaKind::Durable);
+        let has_writes =
+            durable.is_some_and(|replica| farewell.durable.is_subset(replica.received_writes()));
+        // A node that stops too would take the farewell with it.
+        if has_writes && self.own_farewell.is_none() {
+            let confirmation = RemovalMessage::ConfirmedFarewell { start: farewell.start };
+            self.queue_short_message(farewell.sender, confirmation.encode());
+        }
+        self.farewells.record(farewell, now_ms);
     }
 
     fn handle_removal_message(&mut self, message: RemovalMessage, now_ms: u64) {
@@ -208,12 +222,18 @@ impl Node {
                 self.farewells.record_relayed(farewell, remaining_ms, now_ms);
             }
             RemovalMessage::AcceptedLoss(member) => self.removals.accept_loss(member, now_ms),
+            RemovalMessage::ConfirmedFarewell { start } => {
+                if let Some(own) = &mut self.own_farewell {
+                    own.is_confirmed |= own.farewell.start == start;
+                }
+            }
         }
     }
 
     /// Runs all timers that have expired. Call it at the time that [`Node::due_ms`] returns.
     pub fn tick(&mut self, now: Now) {
         self.farewells.expire(now.monotonic_ms);
+        self.send_farewells_if_due(now.monotonic_ms);
         self.failure_detector.tick(now.monotonic_ms);
         self.queue_failure_detector_packets();
         for kind in [ReplicaKind::Volatile, ReplicaKind::Durable] {
@@ -445,21 +465,43 @@ impl Node {
     }
 
     /// Tells all members which writes this node has. It must accept no more until it starts again.
-    pub(crate) fn say_farewell(&mut self) {
+    pub(crate) fn say_farewell(&mut self, now: Now) {
         // The disk may hold writes of a replica that has not started.
         let Some(volatile) = self.replica(ReplicaKind::Volatile) else { return };
         let Some(durable) = self.replica(ReplicaKind::Durable) else { return };
-        let bytes = encode_farewell(&Farewell {
+        let farewell = Farewell {
             sender: self.me().id,
             start: self.me().start,
             volatile: volatile.received_writes().clone(),
             // The node still acknowledges the writes that wait for its disk.
             durable: durable.arrived_writes().clone(),
-        });
+        };
+        self.own_farewell = Some(OwnFarewell::new(farewell, now.monotonic_ms));
+        self.send_farewells_if_due(now.monotonic_ms);
+    }
+
+    /// Sends the farewells that this node holds, and then its own, whose confirmation so covers them all.
+    fn send_farewells_if_due(&mut self, now_ms: u64) {
+        let Some(own) = &mut self.own_farewell else { return };
+        if !own.starts_round(now_ms) {
+            return;
+        }
+        let mut messages = Vec::new();
+        for member in &self.other_members {
+            if let Some((farewell, remaining_ms)) = self.farewells.of(*member, now_ms) {
+                let farewell = farewell.clone();
+                messages.push(RemovalMessage::RelayedFarewell { remaining_ms, farewell }.encode());
+            }
+        }
+        messages.push(encode_farewell(&own.farewell));
+
         // Unlike `other_members`, the replica also knows the members after this node's removal.
+        let Some(durable) = self.replica(ReplicaKind::Durable) else { return };
         let members: Vec<_> = durable.other_members().collect();
         for to in members {
-            self.queue_short_message(to, bytes.clone());
+            for message in &messages {
+                self.queue_short_message(to, message.clone());
+            }
         }
     }
 
@@ -534,9 +576,21 @@ impl Node {
         })
     }
 
-    /// Returns false while the node waits for confirmations after [`Node::leave`].
+    /// Returns true while a member may still confirm this node's farewell.
+    fn awaits_confirmation(&self, now_ms: u64) -> bool {
+        let Some(own) = &self.own_farewell else { return false };
+        let Some(volatile) = self.disseminators.get(&ReplicaKind::Volatile) else { return false };
+        // Nobody answers a sole or removed member, or one that has been alone since its start.
+        if self.other_members.is_empty() || !volatile.has_heard_anyone() {
+            return false;
+        }
+        let have_all_left = self.other_members.iter().all(|member| volatile.has_left(*member));
+        own.awaits_confirmation(have_all_left, now_ms)
+    }
+
+    /// Returns false while the node waits for confirmations after [`Node::leave`] or its farewell.
     pub(crate) fn may_stop(&mut self, now: Now) -> bool {
-        let mut may_stop = true;
+        let mut may_stop = !self.awaits_confirmation(now.monotonic_ms);
         // Each replica has to take note of its progress.
         for disseminator in self.disseminators.values_mut() {
             may_stop &= disseminator.may_stop(now.monotonic_ms);

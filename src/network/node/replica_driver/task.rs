@@ -322,7 +322,7 @@ impl ReplicaDriver {
                     // The replicas of a removed node reject all further writes.
                     let list = disk.persister.member_list_in_use();
                     if list.is_some_and(|list| !list.members.contains(&self.context.own_id)) {
-                        self.gossip_node.say_farewell();
+                        self.gossip_node.say_farewell(now);
                     }
                     // The majority of the members decides which namespaces are durable.
                     self.decide_durability();

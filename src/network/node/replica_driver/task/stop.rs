@@ -40,7 +40,7 @@ impl ReplicaDriver {
             if !self.writes.has_unfinished_writes() {
                 self.stage = Stage::PassingWritesOn;
                 self.gossip_node.leave(now);
-                self.gossip_node.say_farewell();
+                self.gossip_node.say_farewell(now);
                 self.process_output();
             }
         }
