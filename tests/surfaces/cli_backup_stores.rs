@@ -134,6 +134,29 @@ fn restore_into_a_folder_writes_nowhere_else() {
 }
 
 #[test]
+fn backup_neither_replaces_a_database_nor_overlooks_the_file_of_kv() {
+    let folder = configured(SQLITE);
+    succeed(&folder, "set app:plain k 1 --config c.yaml");
+    succeed(&folder, "set kv:posts p text");
+    for database in ["app.db", ".luat/data/kv.db"] {
+        refuse(&folder, &format!("backup {database} --config c.yaml"), "name another file");
+    }
+    succeed(&folder, "get app:plain k --config c.yaml");
+
+    let elsewhere = tempdir().unwrap();
+    let backup = format!("backup saved --config {}", folder.path().join("c.yaml").display());
+    refuse(&elsewhere, &backup, "--without kv");
+    succeed(&elsewhere, &format!("{backup} --without kv"));
+
+    // A restore into a folder puts the file there.
+    succeed(&folder, "set jobs k 1 --folder data");
+    succeed(&folder, "backup saved --folder data");
+    move_backup(&folder, &elsewhere);
+    succeed(&elsewhere, "restore saved --folder data");
+    refuse(&elsewhere, "backup again --folder data", "kv.db");
+}
+
+#[test]
 fn restore_checks_all_targets_before_it_writes() {
     let old = tempdir().unwrap();
     for store in ["app:records", "app:deployments", "kv:posts"] {

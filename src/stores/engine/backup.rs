@@ -67,6 +67,8 @@ pub(crate) struct Contents {
     pub(super) tables: Vec<TableCopy>,
     /// Ids of the SQL stores in the backup, also of those that have no table yet.
     pub(super) sql_stores: Vec<String>,
+    /// Canonical paths of the configured SQLite files and of the file of `KV`, if they exist.
+    pub(super) files: Vec<PathBuf>,
     /// Ids of the configured SQL stores whose table does not exist, so that they count as empty.
     #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the program names them"))]
     pub unwritten: Vec<String>,
@@ -137,7 +139,7 @@ impl Plimsoll {
 }
 
 impl Selection {
-    pub(super) fn excludes(&self, name: &str) -> bool {
+    pub(crate) fn excludes(&self, name: &str) -> bool {
         self.without.iter().any(|excluded| excluded == name)
     }
 }
@@ -159,6 +161,10 @@ impl Contents {
         contents.add_tables(config, selection).await?;
         contents.check_has_data(config)?;
         Ok(contents)
+    }
+
+    pub(crate) fn uses_file(&self, file: &Path) -> bool {
+        file.canonicalize().is_ok_and(|file| self.files.contains(&file))
     }
 
     pub(super) fn leave_out(&mut self, id: &str, reason: &'static str) {
@@ -291,6 +297,12 @@ impl Source {
         path: &Path,
         write_all: WriteAll,
     ) -> Result<Written> {
+        if contents.uses_file(path) {
+            return Err(Error::invalid(format!(
+                "{} is a database of the stores, which the backup would replace; name another file",
+                path.display()
+            )));
+        }
         let path = path.to_owned();
         // Opening a named pipe blocks until the pipe has a reader.
         let (file, target) = on_thread(move || BackupFile::open(&path)).await??;

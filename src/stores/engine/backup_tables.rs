@@ -8,8 +8,8 @@ use std::path::Path;
 use super::backup::{Contents, KV_NAME, Selection, TableCopy, with_remedy};
 use super::backup_scope::reason_to_leave_out;
 use super::resources::{Databases, create_databases};
-use crate::adapters::sql::SqliteNamespaces;
 use crate::adapters::sql::payload::JsonColumn;
+use crate::adapters::sql::{SqliteFile, SqliteNamespaces};
 use crate::core::kv_api::Backend as _;
 use crate::core::policy::Rights;
 use crate::core::types::clock::Clock as _;
@@ -31,6 +31,7 @@ impl Contents {
             self.add_sql_stores(&Config::builtin_records_in(folder), selection).await?;
             self.unwritten.clear();
         }
+        self.files.extend(selection.kv_file.iter().flat_map(|file| file.canonicalize()));
         match &selection.kv_file {
             Some(file) if config.kv().is_none() && !selection.excludes(KV_NAME) => {
                 self.add_kv_file(file).await
@@ -41,6 +42,13 @@ impl Contents {
 
     /// Reads the SQL stores of a configuration, and notes those that stay out.
     async fn add_sql_stores(&mut self, config: &Config, selection: &Selection) -> Result<()> {
+        for entry in config.entries() {
+            if let EntryKind::SqliteDatabase(options) = entry.kind()
+                && let SqliteFile::Path(file) = &options.file
+            {
+                self.files.extend(file.canonicalize());
+            }
+        }
         // With connections of its own, a long backup takes none from the program.
         let databases = create_databases(config);
         let result = self.read_stores(config, &databases, selection).await;

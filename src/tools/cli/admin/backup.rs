@@ -1,24 +1,20 @@
 //! `plimsoll backup`: writes the durable stores of a folder, a configuration or a cluster to a file or a pipe.
 
-use std::{fs, io};
+use std::io;
 
-use super::{TIMEOUT, client_of, cluster_of, config_of};
+use super::backup_files::check_other_files;
+use super::{TIMEOUT, client_of, config_of};
 use crate::core::gossip::ReplicaKind;
-use crate::core::types::error::{Error, Result};
-use crate::core::types::quote::shell_word;
+use crate::core::types::error::Result;
 use crate::network::protocol::NodeStatus;
-use crate::stores::config::{Config, LuatProject};
+use crate::stores::config::LuatProject;
 use crate::stores::engine::Plimsoll;
 use crate::stores::engine::backup::{Contents, Selection, Source, Written};
-use crate::stores::engine::backup_scope::{DJANGO_CACHE, DJANGO_CACHE_REASON};
 use crate::tools::cli::Exit;
 use crate::tools::cli::args::BackupArgs;
 use crate::tools::cli::output::{progress, say, warning};
 use crate::tools::cli::signals::StopSignal;
 use crate::tools::cli::stdout::write_all;
-
-/// SQLite file of the built-in configuration, which a backup reads in any folder.
-const BUILTIN_DATABASE: &str = "records.db";
 
 /// Runs `plimsoll backup`.
 pub async fn backup(args: BackupArgs) -> Result<Exit> {
@@ -30,10 +26,7 @@ pub async fn backup(args: BackupArgs) -> Result<Exit> {
             }
             // This comes first, because the start of an engine can create empty stores.
             let mut contents = Contents::of(&config, &selection).await?;
-            note_django_cache(&config, &mut contents);
-            if args.nodes.config.is_none() {
-                check_unknown_databases(&config, &args, &mut contents)?;
-            }
+            check_other_files(&config, &args, &selection, &mut contents)?;
             (Source::Engine(Plimsoll::open(config).await?), contents)
         }
         None => {
@@ -52,41 +45,6 @@ pub async fn backup(args: BackupArgs) -> Result<Exit> {
         engine.close().await;
     }
     exit
-}
-
-/// Django's cache needs no configuration, so only its file shows it.
-fn note_django_cache(config: &Config, contents: &mut Contents) {
-    let Some(cluster) = config.cluster() else { return };
-    if cluster.raft.data_dir.join(DJANGO_CACHE).exists() {
-        contents.left_out.push((DJANGO_CACHE.to_owned(), DJANGO_CACHE_REASON));
-    }
-}
-
-/// Fails if the data folder has SQLite files whose stores only a configuration knows, unless they are excluded.
-fn check_unknown_databases(
-    config: &Config,
-    args: &BackupArgs,
-    contents: &mut Contents,
-) -> Result<()> {
-    let folder = &cluster_of(config)?.raft.data_dir;
-    // The built-in stores have no folder if only `KV` was written.
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        let is_database = [".db", ".sqlite", ".sqlite3"].iter().any(|end| name.ends_with(end));
-        if !is_database || name == BUILTIN_DATABASE || name == DJANGO_CACHE {
-            continue;
-        }
-        if !args.without.contains(&name) {
-            return Err(Error::invalid(format!(
-                "{} may hold SQL stores, which the backup would lack; name their configuration with \
-                 --config, or add --without {}",
-                entry.path().display(),
-                shell_word(name.as_bytes())
-            )));
-        }
-        contents.left_out.push((name, "as --without says"));
-    }
-    Ok(())
 }
 
 async fn status_of(source: &Source) -> Result<NodeStatus> {

@@ -1,6 +1,7 @@
 //! Commands for a whole node or cluster: status, members, backups, and the recovery from damage and losses.
 
 mod backup;
+mod backup_files;
 mod check_data;
 mod members;
 mod repair_clock;
