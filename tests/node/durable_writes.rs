@@ -3,6 +3,7 @@
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use std::time::SystemTime;
 
 use plimsoll::client::Client;
 use plimsoll::gossip::ReplicaKind;
@@ -28,7 +29,8 @@ impl Processes {
     }
 
     fn set_durable(&self, node: usize, durable: bool) {
-        let (old, new) = (format!("durable: {}", !durable), format!("durable: {durable}"));
+        let old = format!("durable: {}", !durable);
+        let new = format!("durable: {durable}");
         self.edit(node, |line| line.replace(&old, &new));
     }
 
@@ -167,7 +169,8 @@ fn running_member_is_removed_with_all_writes_that_it_has_acknowledged() {
 
 #[test]
 fn store_with_a_changed_setting_refuses_calls_until_its_entries_are_copied_or_dropped() {
-    let (volatile, durable) = ("crdt:sessions", "crdt-durable:sessions");
+    let volatile = "crdt:sessions";
+    let durable = "crdt-durable:sessions";
     let mut cluster = Processes::made();
     (0..3).for_each(|node| cluster.set_durable(node, false));
     cluster.run_all();
@@ -212,11 +215,38 @@ fn store_with_a_changed_setting_refuses_calls_until_its_entries_are_copied_or_dr
     for key in ["a", "b"] {
         assert_eq!(cluster.succeed(0, &["get", STORE, key]), "old");
     }
+    // Beside the partial copy, a deleted key would return with the next move.
+    let drop_copy = format!("plimsoll delete {volatile}");
+    prints(&cluster, 0, &["delete", STORE, "a"], &drop_copy);
+    assert!(cluster.cli_at([0], &["delete", volatile, "--prefix", "", "--yes"]).0);
+    cluster.succeed(0, &["delete", STORE, "a"]);
 
     cluster.change_durable(false);
     let (is_done, text) = cluster.cli_at([0], &["delete", durable, "--prefix", "", "--yes"]);
     assert!(is_done, "{text}");
     prints(&cluster, 0, &["get", STORE, "b"], "absent");
+}
+
+#[test]
+fn move_deletes_the_old_entries_although_some_expire_meanwhile() {
+    let mut cluster = Processes::start();
+    cluster.succeed(0, &["set", STORE, "first", "1"]);
+    // These expire one after the other, for longer than the change and the copy take.
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
+    let line = |number: u32| {
+        let deadline = now + 1.0 + f64::from(number) / 20.0;
+        format!("{{\"key\":\"k{number:04}\",\"value\":1,\"expires_at\":{deadline:.3}}}\n")
+    };
+    let lines: String = (0..600).map(line).collect();
+    fs::write(cluster.folder.path().join("lines"), lines).unwrap();
+    cluster.succeed(0, &["import", STORE, "lines"]);
+
+    cluster.change_durable(false);
+    prints(&cluster, 0, &["list", STORE], "plimsoll copy");
+    let (is_done, text) = cluster.cli_at([0], &["copy", "crdt-durable:sessions", "crdt:sessions"]);
+    assert!(is_done, "{text}");
+    assert_eq!(cluster.succeed(0, &["get", STORE, "first"]), "1");
+    assert!(!cluster.cli_at([0], &["get", "crdt-durable:sessions", "first"]).0);
 }
 
 #[test]

@@ -277,11 +277,11 @@ pub(in crate::network::node) fn old_data_error(kind: ReplicaKind, namespace: &st
         ReplicaKind::Volatile => ("durable: false", "crdt-durable", "crdt"),
     };
     let message = format!(
-        "the namespace {namespace} now has {setting}, but its entries are still in \
+        "the namespace {namespace} now has {setting}, but has entries in \
          {old}:{namespace}; while its nodes run, move them with `plimsoll copy {old}:{namespace} \
          {new}:{namespace}`, or drop them with `plimsoll delete {old}:{namespace} --prefix '' \
-         --yes`, each with --cluster or --folder; drop them if you have copied them before, because \
-         they are outdated then"
+         --yes`, each with --cluster or --folder; drop them if the store has been used since they \
+         were copied, because they are outdated then"
     );
     Error::invalid(message).with_detail("reason", "old_data")
 }

@@ -14,9 +14,9 @@
 
 use super::endpoint::{ConvertedEntry, Endpoint, Item, Opened, TargetClock};
 use super::entries;
+use super::old_entries::{finish_move, waits_for_old_data};
 use super::tokens::raise_tokens;
 use crate::core::types::clock::{Clock, UnixMillis};
-use crate::core::types::entry::{Key, ListQuery};
 use crate::core::types::error::{Error, ErrorKind, Result};
 use crate::core::types::quote::shell_word;
 use crate::core::types::value::Value;
@@ -42,8 +42,10 @@ pub async fn copy(args: CopyArgs) -> Result<Exit> {
         copy.target.warn_if_in_memory(&opened.engine).await;
     }
     let mut result = copy.run(args.prefix.as_encoded_bytes()).await;
-    if result.is_ok() && copy.target_has_waited && opened.are_twins() && !args.dry_run {
-        result = copy.finish_move().await;
+    // A store that has waited serves only after its last entry, whatever options each run had.
+    let has_all = copy.target_has_waited || (args.prefix.is_empty() && args.after.is_empty());
+    if result.is_ok() && has_all && opened.are_twins() && !args.dry_run {
+        result = finish_move(&copy.source, &copy.target).await;
     }
     if result.is_ok() && copy.progress.cursor.is_empty() {
         copy.source.warn_if_empty(&args.from, &args.location).await;
@@ -110,7 +112,7 @@ impl Copy {
                 if let Err(error) = copied {
                     // If the target can't store the entry, offer the user a cursor that skips the
                     // entry.
-                    if error.kind() == ErrorKind::Invalid {
+                    if error.kind() == ErrorKind::Invalid && !waits_for_old_data(&error) {
                         self.progress.skip_cursor = Some(cursor);
                     }
                     let key = Value::from(&item.key[..]);
@@ -129,15 +131,7 @@ impl Copy {
         }
         let converted = self.target.convert(item)?;
         // A dry run also reads the entry, because this checks the key by the rules of the target.
-        let replaces = match self.target.read(&converted).await {
-            Ok(found) => found.is_some(),
-            // A CRDT store whose setting `durable` has changed waits for this very copy.
-            Err(error) if waits_for_old_data(&error) => {
-                self.target_has_waited = true;
-                false
-            }
-            Err(error) => return Err(error),
-        };
+        let replaces = self.read_target(&converted).await?.is_some();
         if !self.is_dry_run {
             self.target.write(std::slice::from_ref(&converted)).await?;
             self.verify(&converted, item.expires_at).await?;
@@ -148,37 +142,24 @@ impl Copy {
         Ok(())
     }
 
-    /// Deletes the old entries of a CRDT store whose setting `durable` has changed, once it has them all.
-    ///
-    /// If they stayed, the store would refuse calls again when it loses its last keys.
-    async fn finish_move(&self) -> Result<()> {
-        let (Endpoint::Store(old), Endpoint::Store(new)) = (&self.source, &self.target) else {
-            return Ok(());
-        };
-        match new.list(&ListQuery::new().limit(1).without_values()).await {
-            // A copy with `--prefix` has brought only some of them.
-            Err(error) if waits_for_old_data(&error) => return Ok(()),
-            listed => listed?,
-        };
-        let mut keys = Vec::new();
-        let mut pages = self.source.pages(b"", b"").await?;
-        while let Some(items) = pages.next().await? {
-            for item in items {
-                keys.push(Key::from_bytes(&item.key)?);
+    async fn read_target(&mut self, entry: &ConvertedEntry) -> Result<Option<Item>> {
+        match self.target.read(entry).await {
+            // A CRDT store whose setting `durable` has changed reports an absent key in this way.
+            Err(error) if waits_for_old_data(&error) => {
+                self.target_has_waited = true;
+                Ok(None)
             }
+            found => found,
         }
-        // In this order, what an interruption leaves looks like an unfinished copy, not like a whole store.
-        for key in keys.iter().rev() {
-            old.delete(key.as_str(), None).await.map_err(|error| {
-                error.context("the copy is complete, but some of the old entries remain; drop them")
-            })?;
-        }
-        Ok(())
     }
 
     /// Reads back an entry, and returns an error if it differs from the written one.
-    async fn verify(&self, written: &ConvertedEntry, expires_at: Option<UnixMillis>) -> Result<()> {
-        let Some(found) = self.target.read(written).await? else {
+    async fn verify(
+        &mut self,
+        written: &ConvertedEntry,
+        expires_at: Option<UnixMillis>,
+    ) -> Result<()> {
+        let Some(found) = self.read_target(written).await? else {
             // The entry may have expired since the write.
             return match expires_at {
                 Some(deadline) if deadline <= RawWallClock.now() => Ok(()),
@@ -234,10 +215,6 @@ impl Progress {
             cursor => format!("{so_far}; to resume, use --after {}", shell_word(cursor)),
         }
     }
-}
-
-fn waits_for_old_data(error: &Error) -> bool {
-    error.detail("reason") == Some(&"old_data".into())
 }
 
 fn copy_differs(what: &str) -> Error {

@@ -8,6 +8,7 @@ mod endpoint;
 mod export;
 mod import;
 mod lines;
+mod old_entries;
 mod tokens;
 
 use std::io::{self, IsTerminal as _, Write as _};

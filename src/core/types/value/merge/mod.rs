@@ -107,7 +107,8 @@ pub(crate) fn merge_typed(
     // A type that reads one value in different ways, as with the time of day, shows no conflict.
     let is_erratic = meaning(new) != meaning(new);
     for name in unseen.into_inner() {
-        if is_erratic || is_faithful(&merge(Some(&|it| *it == name || kept.contains(it)))?) {
+        let keeps = |member: &TableKey| *member == name || kept.contains(member);
+        if is_erratic || is_faithful(&merge(Some(&keeps))?) {
             kept.insert(name);
         }
     }
