@@ -9,6 +9,7 @@ use madsim::task::NodeId as ProcessId;
 use madsim::time::{sleep, timeout};
 use plimsoll::client::{Client, ClientOptions};
 use plimsoll::cluster::{ClusterAccess, ClusterSession};
+use plimsoll::gossip::ReplicaKind;
 use plimsoll::keyspace::Keyspace;
 use plimsoll::limits::HTTP_PROBE_MS_MAX;
 use plimsoll::node::{
@@ -40,6 +41,9 @@ pub const MBIT: u64 = 1_000_000;
 /// Size from which a write can hold up other messages, so that a report shows it.
 const LARGE_BYTES_MIN: u64 = 100_000;
 
+/// Time for which the manual promises that a farewell counts, less the time of a replacement.
+const FAREWELL_TIME: Duration = Duration::from_secs(4 * 60);
+
 pub type Checked<T = ()> = Result<T, Violation>;
 
 pub struct Cluster {
@@ -62,8 +66,8 @@ pub struct Machine {
     pub name: String,
     /// Id of the node that the disks belong to.
     id: Option<RaftId>,
-    /// True if the last stop was not orderly, so that the node has said no farewell.
-    was_killed: bool,
+    /// Time until which a running node must have the farewell of the last stop.
+    farewell_until: Duration,
     node: Option<(Arc<ClusterNode>, Readiness)>,
 }
 
@@ -127,7 +131,7 @@ impl Cluster {
             name: host.name(),
             host,
             id: None,
-            was_killed: false,
+            farewell_until: Duration::ZERO,
             node: None,
         });
         self.lay_wire(index, round_trip_ms, bits_per_second);
@@ -178,8 +182,13 @@ impl Cluster {
 
     pub async fn stop(&mut self, index: u8, is_orderly: bool) {
         self.journal.note(Some(index), if is_orderly { "is asked to stop" } else { "is killed" });
-        let Machine { host, node, was_killed, .. } = &mut self.machines[usize::from(index)];
-        *was_killed = !is_orderly;
+        // Nodes keep farewells only in memory, and only one node has to confirm each.
+        let may_lose_farewells = !is_orderly || self.running() == [index];
+        self.machines[usize::from(index)].farewell_until = now() + FAREWELL_TIME;
+        for machine in self.machines.iter_mut().filter(|_| may_lose_farewells) {
+            machine.farewell_until = Duration::ZERO;
+        }
+        let Machine { host, node, .. } = &mut self.machines[usize::from(index)];
         let (node, _) = node.take().expect("the node runs");
         if is_orderly {
             run_in(host.process, async move { node.close().await }).await;
@@ -188,20 +197,16 @@ impl Cluster {
         sleep(Duration::from_millis(1)).await;
     }
 
-    /// Accepts the loss of the writes of a machine whose node was killed. A farewell must suffice.
-    pub fn give_up_if_killed(&self, index: u8) {
+    /// Accepts the loss of the writes of a stopped machine, unless its farewell must suffice.
+    pub fn give_up_without_farewell(&self, index: u8) {
         let machine = &self.machines[usize::from(index)];
-        if let Some(member) = machine.id.filter(|_| machine.was_killed) {
-            self.give_up(member);
+        if let Some(member) = machine.id.filter(|_| now() >= machine.farewell_until) {
+            self.given_up.lock().expect("no task has panicked").push(member);
         }
     }
 
-    pub fn give_up(&self, member: RaftId) {
-        self.given_up.lock().expect("no task has panicked").push(member);
-    }
-
     pub fn empty_disks(&mut self, index: u8) {
-        self.give_up_if_killed(index);
+        self.give_up_without_farewell(index);
         self.machines[usize::from(index)].id = None;
         self.journal.note(Some(index), "gets empty disks");
         let host = &mut self.machines[usize::from(index)].host;
@@ -345,6 +350,13 @@ impl Caller {
             process,
             journal,
         }
+    }
+
+    pub fn crdt_store(&self, namespace: &str, kind: ReplicaKind) -> StoreHandle {
+        let access = ClusterAccess::Client(self.client.clone());
+        let keyspace = Keyspace::new(namespace).expect("the name is valid");
+        let store = CrdtStore::new(access, keyspace, kind == ReplicaKind::Durable);
+        StoreHandle::new(&format!("{}:{namespace}", kind.as_str()), Arc::new(store))
     }
 
     /// Returns a client with the same addresses that knows nothing yet, as the next command does.

@@ -2,8 +2,9 @@
 //!
 //! The operator starts all nodes together, often more than `bootstrap_expect`. Each rollout then
 //! restarts or replaces one node after the other, as soon as the previous one is ready. `checks` has
-//! what must hold between the steps.
+//! what must hold between the steps. Some runs end with a `changed_setting`.
 
+mod changed_setting;
 mod checks;
 mod settings;
 
@@ -14,6 +15,8 @@ use std::time::Duration;
 use madsim::task::spawn_local;
 use madsim::time::sleep;
 use plimsoll::entry::ListQuery;
+use plimsoll::gossip::ReplicaKind;
+use plimsoll::keyspace::Keyspace;
 use plimsoll::raft::{MemberChange, RaftId};
 
 use super::catch_up::expect_members_to_catch_up;
@@ -26,6 +29,7 @@ use checks::OrderlyStop;
 use settings::{SHORT_FAILURE_TIMEOUT_MS, Settings};
 
 const START_TIME: Duration = Duration::from_secs(50);
+const SHORT_OUTAGE: Duration = Duration::from_millis(400);
 const ZONES: [char; 3] = ['a', 'b', 'c'];
 
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +51,8 @@ struct Run<'a> {
     /// Keys of the acknowledged writes to the Raft store.
     raft_keys: Arc<Mutex<Vec<String>>>,
     crdt_keys: Vec<String>,
+    /// Setting `durable` of the one configured CRDT store, for the nodes that start from now on.
+    setting: Option<ReplicaKind>,
 }
 
 pub async fn run(cluster: &mut Cluster) -> Checked {
@@ -59,6 +65,7 @@ pub async fn run(cluster: &mut Cluster) -> Checked {
         orderly_stop: None,
         raft_keys: Arc::default(),
         crdt_keys: Vec::new(),
+        setting: None,
     };
     run.start_together().await?;
 
@@ -91,7 +98,12 @@ pub async fn run(cluster: &mut Cluster) -> Checked {
     if settings.is_impatient && settings.node_count == 3 && settings.sole_voter().is_none() {
         run.swap_outages().await?;
     }
-    run.expect_all_writes().await
+    run.expect_all_writes().await?;
+    // A restart needs all other nodes.
+    if run.cluster.running().len() == settings.node_count && run.cluster.rng.chance(400_000) {
+        run.change_durable().await?;
+    }
+    Ok(())
 }
 
 impl Run<'_> {
@@ -113,7 +125,10 @@ impl Run<'_> {
     async fn start(&mut self, machine: u8) {
         let settings = self.settings;
         let zone = self.zones.get(&machine).copied();
+        let namespace = Keyspace::new(changed_setting::NAMESPACE).expect("the name is valid");
+        let setting = self.setting.map(|kind| (namespace, kind));
         self.cluster.configure = Box::new(move |options| {
+            options.namespaces.extend(setting.clone());
             settings.apply(machine, options);
             options.failure_domain = zone.map(String::from);
         });
@@ -174,7 +189,7 @@ impl Run<'_> {
         match rollout {
             Rollout::EmptyDisks => self.cluster.empty_disks(old),
             Rollout::NewMachinesWithOldNames => {
-                self.cluster.give_up_if_killed(old);
+                self.cluster.give_up_without_farewell(old);
                 let machines = &mut self.cluster.machines;
                 machines[usize::from(new)].name = machines[usize::from(old)].name.clone();
             }
@@ -215,6 +230,11 @@ impl Run<'_> {
         let status = statuses.iter().max_by_key(|it| it.raft.applied).expect("a node is ready");
         let asked_at = now();
         let election = self.cluster.journal.lock().history.election;
+        // A leader needs its links for the handover.
+        let is_leader = election.is_some_and(|election| election.winner == node);
+        if is_orderly && !is_leader && self.cluster.rng.chance(400_000) {
+            self.interrupt_links_from(node);
+        }
         self.cluster.stop(node, is_orderly).await;
         // A cluster can't help waiting for its sole voter.
         if self.settings.sole_voter() == Some(node) {
@@ -237,6 +257,21 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Lets a node reach no other for a moment, so that the first copy of its farewell is lost.
+    fn interrupt_links_from(&self, node: u8) {
+        self.cluster.journal.note(Some(node), &format!("reaches no node for {SHORT_OUTAGE:?}"));
+        let others = self.cluster.running().into_iter().filter(|other| *other != node);
+        let proxy = self.cluster.proxy.clone();
+        let links = BTreeSet::from_iter(others.map(|to| Link { from: node, to }));
+        proxy.set_blocked_links(links.clone());
+        spawn_local(async move {
+            sleep(SHORT_OUTAGE).await;
+            // The proxy would otherwise deliver what it has held back.
+            proxy.cut(links);
+            proxy.set_blocked_links(BTreeSet::new());
+        });
+    }
+
     async fn remove_stopped_members(&mut self) -> Checked {
         let deadline = now() + START_TIME;
         loop {
@@ -253,9 +288,9 @@ impl Run<'_> {
             let (client, removal) = (caller.client.clone(), vec![MemberChange::Remove(stopped)]);
             let call = async move { client.change(removal, START_TIME).await };
             let result = caller.call(format!("removes {name}"), call).await;
-            // The member was killed, or the nodes that have heard its farewell are gone too.
-            if result.is_err() {
-                self.cluster.give_up(stopped);
+            let machine = self.cluster.journal.lock().history.machine_of(stopped);
+            if let Some(machine) = machine.filter(|_| result.is_err()) {
+                self.cluster.give_up_without_farewell(machine);
             }
             if now() > deadline {
                 result?;

@@ -40,6 +40,12 @@ pub(crate) const ROLLOUT_LOSES_NOTHING: Promise = Promise {
                no majority",
 };
 
+pub(crate) const CHANGED_SETTING_HIDES_NOTHING: Promise = Promise {
+    name: "a changed setting hides nothing",
+    sentence: "after a change of `durable`, a CRDT store refuses calls until it has all its entries, and \
+               a move that is given up loses none",
+};
+
 pub(crate) const READY_MEANS_SERVING: Promise = Promise {
     name: "ready means serving",
     sentence: "a node that cannot serve its clients stops being ready",
