@@ -82,7 +82,8 @@ impl Run<'_> {
     /// Deletes keys from the replica that the store does not use, the last one first.
     async fn delete(&self, node: u8, kind: ReplicaKind, keys: &[String]) -> Checked {
         let caller = self.cluster.caller(&[node]);
-        for key in keys.iter().rev().cloned() {
+        for key in keys.iter().rev() {
+            let key = key.clone();
             let store = caller.crdt_store(NAMESPACE, kind);
             let what = format!("deletes the {} {key}", kind.as_str());
             caller.call(what, async move { store.delete(&key, None).await }).await?;
