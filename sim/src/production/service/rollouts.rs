@@ -53,6 +53,8 @@ struct Run<'a> {
     crdt_keys: Vec<String>,
     /// Setting `durable` of the one configured CRDT store, for the nodes that start from now on.
     setting: Option<ReplicaKind>,
+    /// Number of entries in that store.
+    moved_count: usize,
 }
 
 pub async fn run(cluster: &mut Cluster) -> Checked {
@@ -66,6 +68,7 @@ pub async fn run(cluster: &mut Cluster) -> Checked {
         raft_keys: Arc::default(),
         crdt_keys: Vec::new(),
         setting: None,
+        moved_count: 0,
     };
     run.start_together().await?;
 

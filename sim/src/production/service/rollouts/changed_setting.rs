@@ -47,6 +47,7 @@ impl Run<'_> {
         let (old, new) = self.cluster.rng.pick(&[(Durable, Volatile), (Volatile, Durable)]);
         self.cluster.journal.note_plan(&format!("a {} store changes its setting", old.as_str()));
         let keys = Vec::from_iter((0..self.cluster.rng.between(2, 6)).map(|n| format!("key-{n}")));
+        self.moved_count = keys.len();
         let all = Answer::Entries(keys.len());
         self.write(old, &keys).await?;
         self.until_all_answer(old, all).await?;
@@ -139,9 +140,9 @@ impl Run<'_> {
                 if answer == expected {
                     break;
                 }
-                // Entries may still be on their way, but a store that has to wait never serves.
-                let serves_early =
-                    expected == Answer::WaitsForOldData && matches!(answer, Answer::Entries(_));
+                // A node that has yet to hear the setting of the others may still list all entries.
+                let serves_early = expected == Answer::WaitsForOldData
+                    && matches!(answer, Answer::Entries(count) if count != self.moved_count);
                 if serves_early || now() > deadline {
                     let details = format!("n{node} answers {result:?} instead of {expected:?}");
                     return Err(CHANGED_SETTING_HIDES_NOTHING.broken(details).last_event_of(node));
