@@ -220,7 +220,7 @@ fn equal_seeds_give_equal_runs() {
 fn invalid_gossip_messages_change_nothing() {
     let mut swarm = joined(2, 9);
     let before = swarm.replica(1).clone();
-    for bytes in [&b""[..], b"\x01", b"\x01\x02", b"\x02\x00\x00", b"\x09\x00", b"\x01\x00zzz"] {
+    for bytes in [&b""[..], b"\x01", b"\x01\x02", b"\x02\x00\x00", b"\xf0\x00", b"\x01\x00zzz"] {
         assert!(swarm.deliver(1, bytes), "{bytes:?} must be rejected");
     }
     assert_eq!(*swarm.replica(1), before);
