@@ -198,11 +198,16 @@ fn store_with_a_changed_setting_refuses_calls_until_its_entries_are_copied_or_dr
     }
     assert!(cluster.cli_at([0], &["copy", volatile, durable, "--prefix", "a"]).0);
     prints(&cluster, 0, &["get", STORE, "b"], &copy);
+    prints(&cluster, 0, &["copy", volatile, durable, "--after", "b"], "without --after");
+    // The restored store would serve a part of its entries.
+    let (is_done, text) = cluster.cli_at([0], &["backup", "partial"]);
+    assert!(!is_done && text.contains(&copy), "{text}");
     let (is_done, text) = cluster.cli_at([0], &["copy", volatile, durable]);
     assert!(is_done && text.contains("copied 3 entries"), "{text}");
     for node in 0..3 {
         assert_eq!(cluster.succeed(node, &["get", STORE, "c"]), "old");
     }
+    prints(&cluster, 0, &["copy", volatile, durable], "no entries to move");
     // A delete must not bring the refusal back.
     cluster.succeed(0, &["delete", STORE, "c"]);
     prints(&cluster, 0, &["get", STORE, "c"], "absent");
@@ -212,19 +217,43 @@ fn store_with_a_changed_setting_refuses_calls_until_its_entries_are_copied_or_dr
     // A move that is given up has taken nothing from the disk.
     assert!(cluster.cli_at([0], &["copy", durable, volatile, "--prefix", "a"]).0);
     cluster.change_durable(true);
-    for key in ["a", "b"] {
-        assert_eq!(cluster.succeed(0, &["get", STORE, key]), "old");
-    }
+    assert_eq!(cluster.succeed(0, &["get", STORE, "a"]), "old");
     // Beside the partial copy, a deleted key would return with the next move.
     let drop_copy = format!("plimsoll delete {volatile}");
     prints(&cluster, 0, &["delete", STORE, "a"], &drop_copy);
     assert!(cluster.cli_at([0], &["delete", volatile, "--prefix", "", "--yes"]).0);
     cluster.succeed(0, &["delete", STORE, "a"]);
+    assert_eq!(cluster.succeed(0, &["get", STORE, "b"]), "old");
 
     cluster.change_durable(false);
     let (is_done, text) = cluster.cli_at([0], &["delete", durable, "--prefix", "", "--yes"]);
     assert!(is_done, "{text}");
     prints(&cluster, 0, &["get", STORE, "b"], "absent");
+}
+
+#[test]
+fn entries_that_an_earlier_move_has_left_are_neither_served_nor_revived() {
+    let (volatile, durable) = ("crdt:sessions", "crdt-durable:sessions");
+    let mut cluster = Processes::start();
+    let keys = ["a", "deleted", "replaced", "y"];
+    keys.iter().for_each(|key| _ = cluster.succeed(0, &["set", STORE, key, "old"]));
+
+    // These puts are a copy that has not deleted its source.
+    cluster.change_durable(false);
+    keys.iter().for_each(|key| _ = cluster.succeed(0, &["set", STORE, key, "old"]));
+    cluster.succeed(0, &["delete", STORE, "deleted"]);
+    cluster.succeed(0, &["set", STORE, "replaced", "new"]);
+    cluster.succeed(0, &["set", STORE, "z", "new"]);
+
+    cluster.change_durable(true);
+    prints(&cluster, 0, &["list", STORE], "plimsoll copy");
+    for key in ["deleted", "replaced"] {
+        let (is_done, text) = cluster.cli_at([0], &["get", STORE, key]);
+        assert!(!is_done && text.contains("plimsoll copy"), "{key}: {text}");
+    }
+    let (is_done, text) = cluster.cli_at([0], &["copy", volatile, durable]);
+    assert!(is_done, "{text}");
+    assert_eq!(cluster.succeed(0, &["list", STORE]), "a\told\nreplaced\tnew\ny\told\nz\tnew");
 }
 
 #[test]

@@ -45,7 +45,12 @@ impl<'a> LeftBehind<'a> {
 
     /// Returns true if a put copies the next old entry, or repeats the copy of an earlier one.
     pub fn is_copied_by(&self, key: &QualifiedKey, value: &Encoded) -> bool {
-        key.as_bytes() <= self.next.key_bytes() && has_value(self.old, key, value)
+        key.as_bytes() <= self.next.key_bytes() && self.has(key, value)
+    }
+
+    /// Returns true if the old entries have this one too. It is then right, whichever replica is outdated.
+    pub fn has(&self, key: &QualifiedKey, value: &Encoded) -> bool {
+        has_value(self.old, key, value)
     }
 }
 

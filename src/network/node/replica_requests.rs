@@ -151,8 +151,11 @@ pub(crate) fn get(
     let look_up = |replica: &Replica| replica.visible_value(key, replicas.wall());
     let found = replicas.with_replica(kind, look_up)?.map_err(rejection_error)?;
     // `plimsoll copy` verifies each entry that it has written.
-    if found.is_none() {
-        check_old_data(replicas, kind, key.keyspace())?;
+    let is_copy = replicas.with_left_behind(kind, key.keyspace(), |old| {
+        found.as_ref().is_some_and(|found| old.has(key, &found.value))
+    });
+    if is_copy == Some(false) {
+        return Err(old_data_error(kind, key.keyspace()));
     }
     Ok(found)
 }

@@ -280,8 +280,8 @@ pub(in crate::network::node) fn old_data_error(kind: ReplicaKind, namespace: &st
         "the namespace {namespace} now has {setting}, but has entries in \
          {old}:{namespace}; while its nodes run, move them with `plimsoll copy {old}:{namespace} \
          {new}:{namespace}`, or drop them with `plimsoll delete {old}:{namespace} --prefix '' \
-         --yes`, each with --cluster or --folder; drop them if the store has been used since they \
-         were copied, because they are outdated then"
+         --yes`, each with --cluster or --folder; they are outdated only if the store has been \
+         used with {setting} since they were copied"
     );
     Error::invalid(message).with_detail("reason", "old_data")
 }

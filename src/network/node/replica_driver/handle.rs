@@ -2,19 +2,20 @@
 //! reads from copies that this task publishes.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-use super::durability::DurabilityDecisions;
+use super::durability::{DurabilityDecisions, old_data_error};
 use super::gossip_queue::GossipSender;
 use super::writes::{Refusal, Write, WriteAction};
 use super::{ClusterMembers, REPLICA_KINDS, RemovalHandle};
 use crate::core::crdt::{LeftBehind, MemberId, Replica, ReplicaRejection, WriteResult};
 use crate::core::gossip::{CopyState, ReplicaKind};
-use crate::core::kv::QualifiedKey;
+use crate::core::kv::{KeyRef, QualifiedKey};
 use crate::core::raft::sole_member::Service;
 use crate::core::raft::{Failure, FailureReason, REMOVED, RaftId};
 use crate::core::types::clock::{Clock, UnixMillis};
@@ -304,6 +305,23 @@ impl CrdtHandle {
     /// - This node has stopped.
     pub async fn replica(&self, kind: ReplicaKind) -> Result<Replica> {
         self.with_replica(kind, Replica::clone)
+    }
+
+    /// Fails if a durable store still has entries in the volatile replica, which a backup would lack.
+    pub(crate) fn check_durable_stores_are_whole(&self) -> Result<()> {
+        let kind = ReplicaKind::Durable;
+        let Ok(volatile) = self.with_replica(kind.other(), Replica::clone) else { return Ok(()) };
+        let mut namespace = String::new();
+        loop {
+            // No key has this byte.
+            let end = KeyRef { keyspace: &namespace, key: b"\xff" };
+            let next = volatile.map().range(Bound::Excluded(end), self.wall()).next();
+            let Some(key) = next.map(|entry| entry.key()) else { return Ok(()) };
+            key.keyspace().clone_into(&mut namespace);
+            if self.with_left_behind(kind, &namespace, |_| ()).is_some() {
+                return Err(old_data_error(kind, &namespace));
+            }
+        }
     }
 
     /// Calls `read` on a CRDT replica, without copying the replica. Fails in the same cases as

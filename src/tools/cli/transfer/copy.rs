@@ -14,7 +14,7 @@
 
 use super::endpoint::{ConvertedEntry, Endpoint, Item, Opened, TargetClock};
 use super::entries;
-use super::old_entries::{finish_move, waits_for_old_data};
+use super::old_entries::{finish_move, is_absent_from_old_replica, waits_for_old_data};
 use super::tokens::raise_tokens;
 use crate::core::types::clock::{Clock, UnixMillis};
 use crate::core::types::error::{Error, ErrorKind, Result};
@@ -42,16 +42,33 @@ pub async fn copy(args: CopyArgs) -> Result<Exit> {
         copy.target.warn_if_in_memory(&opened.engine).await;
     }
     let mut result = copy.run(args.prefix.as_encoded_bytes()).await;
+    if opened.are_twins() && copy.progress.copied == 0 {
+        result = result.map_err(|error| explain_failed_move(error, &args, &mut copy.progress));
+    }
     // A store that has waited serves only after its last entry, whatever options each run had.
     let has_all = copy.target_has_waited || (args.prefix.is_empty() && args.after.is_empty());
     if result.is_ok() && has_all && opened.are_twins() && !args.dry_run {
-        result = finish_move(&copy.source, &copy.target).await;
+        result = finish_move(&args.from, &copy.source, &copy.target).await;
     }
     if result.is_ok() && copy.progress.cursor.is_empty() {
         copy.source.warn_if_empty(&args.from, &args.location).await;
     }
     opened.close().await;
     copy.report(&args, result)
+}
+
+/// Explains why the move of a store's old entries has not even begun.
+fn explain_failed_move(error: Error, args: &CopyArgs, progress: &mut Progress) -> Error {
+    if waits_for_old_data(&error) && !args.after.is_empty() {
+        progress.cursor.clear();
+        return error.context("earlier entries are missing, so start again without --after");
+    }
+    // An error of the target has the key before it, and gives a cursor to skip.
+    if is_absent_from_old_replica(&error) && progress.skip_cursor.is_none() {
+        let (from, to) = (&args.from, &args.to);
+        return Error::invalid(format!("the store uses {to}, and {from} has no entries to move"));
+    }
+    error
 }
 
 /// Rejects a copy that would read its own writes.
