@@ -232,7 +232,7 @@ fn store_with_a_changed_setting_refuses_calls_until_its_entries_are_copied_or_dr
 }
 
 #[test]
-fn entries_that_an_earlier_move_has_left_are_neither_served_nor_revived() {
+fn entries_that_an_earlier_move_has_left_are_not_served_before_a_move_that_names_them() {
     let (volatile, durable) = ("crdt:sessions", "crdt-durable:sessions");
     let mut cluster = Processes::start();
     let keys = ["a", "deleted", "replaced", "y"];
@@ -252,8 +252,12 @@ fn entries_that_an_earlier_move_has_left_are_neither_served_nor_revived() {
         assert!(!is_done && text.contains("plimsoll copy"), "{key}: {text}");
     }
     let (is_done, text) = cluster.cli_at([0], &["copy", volatile, durable]);
-    assert!(is_done, "{text}");
-    assert_eq!(cluster.succeed(0, &["list", STORE]), "a\told\nreplaced\tnew\ny\told\nz\tnew");
+    assert!(is_done && text.contains("1 entry that crdt:sessions lacks"), "{text}");
+    assert!(text.contains("such as \"deleted\""), "{text}");
+    // The store's own entries would look the same beside a few stray writes, so none is deleted.
+    for (key, value) in [("a", "old"), ("deleted", "old"), ("replaced", "new"), ("z", "new")] {
+        assert_eq!(cluster.succeed(0, &["get", STORE, key]), value);
+    }
 }
 
 #[test]

@@ -2,14 +2,13 @@
 //!
 //! The old entries have to go, or the store would refuse calls again when it loses its last keys.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use super::endpoint::Endpoint;
 use super::entries;
-use crate::core::types::entry::{Key, ListQuery, StampVersion, Version};
+use crate::core::types::entry::{Key, ListQuery};
 use crate::core::types::error::{Error, Result};
-use crate::core::types::limits::PAGE_ITEMS_MAX;
-use crate::stores::store::StoreHandle;
+use crate::core::types::value::Value;
 use crate::tools::cli::args::Target;
 use crate::tools::cli::output;
 
@@ -24,7 +23,12 @@ pub(super) fn is_absent_from_old_replica(error: &Error) -> bool {
 }
 
 /// Deletes all entries from one replica of a namespace, if its store uses the other and serves.
-pub(super) async fn finish_move(from: &Target, source: &Endpoint, target: &Endpoint) -> Result<()> {
+pub(super) async fn finish_move(
+    from: &Target,
+    source: &Endpoint,
+    target: &Endpoint,
+    target_has_waited: bool,
+) -> Result<()> {
     let (Endpoint::Store(old), Endpoint::Store(new)) = (source, target) else { return Ok(()) };
     // No key has this prefix. Without a configuration, the two replicas are independent stores.
     match old.list(&ListQuery::new().prefix(&b"\xff"[..])).await {
@@ -37,19 +41,21 @@ pub(super) async fn finish_move(from: &Target, source: &Endpoint, target: &Endpo
         listed => listed?,
     };
 
-    let old_entries = match versions_of(old).await {
+    let keys = match keys_of(source).await {
         // All old entries have expired.
         Err(error) if is_absent_from_old_replica(&error) => return Ok(()),
-        old_entries => old_entries?,
+        keys => keys?,
     };
-    delete_leftovers(new, &old_entries).await?;
+    if target_has_waited {
+        warn_of_other_keys(from, &keys_of(target).await?, &keys);
+    }
     output::progress(&format!(
         "the store serves again; deleting {} from its old place (if that is interrupted, drop the \
          rest with `plimsoll delete {from} --prefix '' --yes` instead of copying them again)",
-        entries(old_entries.len())
+        entries(keys.len())
     ));
     // In this order, what an interruption leaves looks like an unfinished copy, not like a whole store.
-    for key in old_entries.keys().rev() {
+    for key in keys.iter().rev() {
         match old.delete(key.as_str(), None).await {
             // The entry has expired meanwhile.
             Err(error) if is_absent_from_old_replica(&error) => {}
@@ -60,34 +66,28 @@ pub(super) async fn finish_move(from: &Target, source: &Endpoint, target: &Endpo
     Ok(())
 }
 
-/// Deletes what an earlier move in the other direction has left in the store, and was deleted since.
+/// Names the keys that the store had before the move, and that the move has not replaced.
 ///
-/// Such an entry is older than all moved ones. Entries after the last moved key stay: the source may have
-/// been an abandoned copy, which ends early.
-async fn delete_leftovers(store: &StoreHandle, moved: &BTreeMap<Key, StampVersion>) -> Result<()> {
-    let Some((last_key, oldest)) = moved.keys().next_back().zip(moved.values().min()) else {
-        return Ok(());
-    };
-    for (key, version) in versions_of(store).await?.range(..last_key) {
-        if version < oldest && !moved.contains_key(key) {
-            store.delete(key.as_str(), None).await?;
-        }
-    }
-    Ok(())
+/// They stay: either an earlier move has left them, or the source had only a few stray writes. The
+/// entries look the same in both cases.
+fn warn_of_other_keys(from: &Target, all: &BTreeSet<Key>, moved: &BTreeSet<Key>) {
+    let mut others = all.difference(moved);
+    let Some(first) = others.next() else { return };
+    output::warning(&format!(
+        "the store also has {} that {from} lacks, such as {:?}; a copy in the other direction may \
+         have left them, so check whether they were deleted since",
+        entries(1 + others.count()),
+        Value::from(first.as_str())
+    ));
 }
 
-async fn versions_of(store: &StoreHandle) -> Result<BTreeMap<Key, StampVersion>> {
-    let mut versions = BTreeMap::new();
-    let mut query = ListQuery::new().limit(PAGE_ITEMS_MAX).without_values();
-    loop {
-        let page = store.list(&query).await?;
-        let last_key = page.items.last().filter(|_| page.has_more).map(|it| it.key.clone());
-        for entry in page.items {
-            if let Version::Stamped(version) = entry.version {
-                versions.insert(entry.key, version);
-            }
+async fn keys_of(endpoint: &Endpoint) -> Result<BTreeSet<Key>> {
+    let mut keys = BTreeSet::new();
+    let mut pages = endpoint.pages(b"", b"").await?;
+    while let Some(items) = pages.next().await? {
+        for item in items {
+            keys.insert(Key::from_bytes(&item.key)?);
         }
-        let Some(last_key) = last_key else { return Ok(versions) };
-        query = query.after(last_key.as_str());
     }
+    Ok(keys)
 }
