@@ -8,8 +8,10 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
-use hyper::{HeaderMap, Method, Request, Response};
+use hyper::header::{CONNECTION, HeaderValue};
+use hyper::{HeaderMap, Method, Request, Response, Version};
 use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
 
 use super::budget::{Budget, Reservation, ServerBudget};
@@ -67,9 +69,21 @@ impl Router {
         } else {
             let errors = json::ErrorFormat::of(&request);
             let origin = self.origins.find(request.headers());
+            let deadline = upload_deadline();
+            let (head, mut body) = request.into_parts();
+            let is_http1 = head.version < Version::HTTP_2;
+            let request = Request::from_parts(head, &mut body);
             // This future is large. Without the box, every gRPC call would copy it.
-            let response = self.respond_to_json(request, peer).boxed().await;
-            let mut response = response.unwrap_or_else(|error| errors.response(error));
+            let result = self.respond_to_json(request, peer, deadline).boxed().await;
+            let has_unread_body = result.is_err() && !body.is_end_stream();
+            let mut response = result.unwrap_or_else(|error| errors.response(error));
+            // Many clients read the answer only after they have sent the body. If the connection
+            // closed now, they would see a broken pipe instead of the error.
+            if has_unread_body && is_http1 {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                let discard = async move { while let Some(Ok(_)) = body.frame().await {} };
+                tokio::spawn(timeout_at(deadline, discard));
+            }
             self.origins.add_headers(origin, response.headers_mut());
             response
         };
@@ -91,7 +105,9 @@ impl Router {
         }
         let (caller, budget) = (self.find_caller(request.headers(), peer)?, &peer.budget);
         let call = budget.reserve(CALL_BYTES)?;
-        let request = read_body(request, budget).await?;
+        let (head, mut body) = request.into_parts();
+        let request = Request::from_parts(head, &mut body);
+        let request = read_body(request, budget, upload_deadline()).await?;
         let _execution = budget.start_execution();
         let response = self.grpc.respond(&caller, request, budget).await?;
         Ok(keep_until_sent(call, response))
@@ -99,8 +115,9 @@ impl Router {
 
     async fn respond_to_json(
         &self,
-        request: Request<Incoming>,
+        request: Request<&mut Incoming>,
         peer: &Peer,
+        deadline: Instant,
     ) -> Result<Response<Body>> {
         // A page can read an error only after its preflight has succeeded.
         if cors::is_preflight(&request) {
@@ -115,7 +132,7 @@ impl Router {
         }
         let (caller, budget) = (self.find_caller(request.headers(), peer)?, &peer.budget);
         let call = budget.reserve(CALL_BYTES)?;
-        let request = read_body(request, budget).await?;
+        let request = read_body(request, budget, deadline).await?;
         let _execution = budget.start_execution();
         Ok(keep_until_sent(call, json::respond(&caller, &request, budget).await))
     }
@@ -137,10 +154,19 @@ fn keep_until_sent(call: Reservation, response: Response<Body>) -> Response<Body
     response.map(|body| Body::new(body.map_err(own_call)))
 }
 
+/// Returns the time by which the body of a request that arrives now has to be complete.
+fn upload_deadline() -> Instant {
+    Instant::now() + Duration::from_millis(SERVER_REQUEST_MS_MAX)
+}
+
 /// Reads the whole body of a request, within the limits on its size and time.
-async fn read_body(request: Request<Incoming>, budget: &Arc<Budget>) -> Result<Request<Bytes>> {
+async fn read_body(
+    request: Request<&mut Incoming>,
+    budget: &Arc<Budget>,
+    deadline: Instant,
+) -> Result<Request<Bytes>> {
     let is_one_string = json::is_put_of_bytes(&request);
-    let (head, mut body) = request.into_parts();
+    let (head, body) = request.into_parts();
     let reading = async {
         let mut buffer = Ok(budget.buffer());
         let mut received = 0;
@@ -160,7 +186,7 @@ async fn read_body(request: Request<Incoming>, budget: &Arc<Budget>) -> Result<R
                 Ok(buffer)
             });
 
-            // A rejected body is read to its end too. Many clients see no answer before they have sent it.
+            // A body that gets no memory is read to its end too, so that its connection stays open.
             let Some(frame) = body.frame().await else { return Ok(buffer?.finish()) };
             let frame = frame.map_err(|error| Error::invalid(format!("broken body: {error}")))?;
             if let Some(data) = frame.data_ref() {
@@ -172,8 +198,7 @@ async fn read_body(request: Request<Incoming>, budget: &Arc<Budget>) -> Result<R
             }
         }
     };
-    let time_limit = Duration::from_millis(SERVER_REQUEST_MS_MAX);
-    let bytes = tokio::time::timeout(time_limit, reading).await.map_err(|_| too_slow())??;
+    let bytes = timeout_at(deadline, reading).await.map_err(|_| too_slow())??;
     Ok(Request::from_parts(head, bytes))
 }
 

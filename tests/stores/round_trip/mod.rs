@@ -60,8 +60,13 @@ fn long_search_returns_the_values_with_the_longest_json() {
     in_world(ENTRIES, async |world| {
         run_trials(world, &STORES, FORMS.len(), |_, form| densest_case(form)).await;
         trial(world, Way::Lines, "app:raft", densest_case(Form::ListWithField)).await;
-        trial(world, Way::Http, SQLITE, request_cases()).await;
     });
+}
+
+#[test]
+#[ignore = "long search"]
+fn long_search_returns_the_value_with_the_longest_request() {
+    in_world(ENTRIES, async |world| trial(world, Way::Http, SQLITE, request_cases()).await);
 }
 
 #[cfg(unix)]

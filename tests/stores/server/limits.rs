@@ -53,15 +53,37 @@ async fn fill_page(served: &Served) {
 #[tokio::test]
 async fn oversized_request_is_rejected_before_its_body_arrives() {
     let served = Served::memory().await;
-    let response =
-        read_to_end(send_text(&served, &put_head(SERVER_REQUEST_BYTES_MAX + 1)).await).await;
-    assert!(response.starts_with("HTTP/1.1 413") && response.contains("8388608"), "{response}");
+    let mut stream = send_text(&served, &put_head(SERVER_REQUEST_BYTES_MAX + 1)).await;
+    let mut start = [0; 12];
+    timeout(Duration::from_secs(10), stream.read_exact(&mut start)).await.unwrap().unwrap();
+    assert_eq!(&start, b"HTTP/1.1 413");
+    // The server waits for the rest of the body no longer than for any other.
+    skip_ms(SERVER_REQUEST_MS_MAX).await;
+    let response = read_to_end(stream).await;
+    assert!(response.contains("8388608"), "{response}");
 
     let long_head = format!("GET /v1/status HTTP/1.1\r\nx: {}", "x".repeat(HTTP_HEAD_BYTES_MAX));
     let mut stream = send_text(&served, &long_head[..HTTP_HEAD_BYTES_MAX]).await;
-    let mut start = [0; 12];
     stream.read_exact(&mut start).await.unwrap();
     assert_eq!(&start, b"HTTP/1.1 431");
+}
+
+#[tokio::test]
+async fn client_that_reads_only_after_its_upload_gets_the_rejection() {
+    let served = Served::memory().await;
+    // The buffers of the two sockets hold less than this.
+    let body = " ".repeat(4 * SERVER_REQUEST_BYTES_MAX);
+    let head = |lines: &str| format!("PUT {CACHE}/entries/k HTTP/1.1\r\n{lines}\r\n\r\n");
+    let length = format!("content-length: {}", body.len());
+    let chunks = format!("{:x}\r\n{body}\r\n0\r\n\r\n", body.len());
+    for (request, status) in [
+        (head(&length) + &body, "413"),
+        (head("transfer-encoding: chunked") + &chunks, "413"),
+        (head(&format!("{length}\r\norigin: https://example.com")) + &body, "403"),
+    ] {
+        let response = read_to_end(send_text(&served, &request).await).await;
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{response}");
+    }
 }
 
 #[tokio::test]
