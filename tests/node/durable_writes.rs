@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
+use plimsoll::blocking::Plimsoll;
 use plimsoll::client::Client;
+use plimsoll::config::{Config, LoadOptions};
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::QualifiedKey;
@@ -16,6 +17,8 @@ use crate::support::processes::{PATIENCE, Processes};
 use crate::support::program::{Signal, run};
 
 const STORE: &str = "app:sessions";
+const VOLATILE: &str = "crdt:sessions";
+const DURABLE: &str = "crdt-durable:sessions";
 const WAY_OUT: &str = "plimsoll member remove n3 --accept-loss";
 
 impl Processes {
@@ -69,7 +72,7 @@ fn member_with_the_only_copy_is_neither_removed_nor_replaced_and_returns() {
     cluster.run(2);
     readyz_says(&cluster, 2, WAY_OUT);
     cluster.wait_for_log(2, WAY_OUT);
-    for store in [STORE, "crdt-durable:sessions", "deployments"] {
+    for store in [STORE, DURABLE, "deployments"] {
         for call in [&["set", store, "k", "v"][..], &["list", store]] {
             assert!(!cluster.cli_at([2], call).0, "{call:?}");
         }
@@ -169,8 +172,6 @@ fn running_member_is_removed_with_all_writes_that_it_has_acknowledged() {
 
 #[test]
 fn store_with_a_changed_setting_refuses_calls_until_its_entries_are_copied_or_dropped() {
-    let volatile = "crdt:sessions";
-    let durable = "crdt-durable:sessions";
     let mut cluster = Processes::made();
     (0..3).for_each(|node| cluster.set_durable(node, false));
     cluster.run_all();
@@ -179,7 +180,7 @@ fn store_with_a_changed_setting_refuses_calls_until_its_entries_are_copied_or_dr
     }
 
     cluster.change_durable(true);
-    let copy = format!("plimsoll copy {volatile} {durable}");
+    let copy = format!("plimsoll copy {VOLATILE} {DURABLE}");
     for node in 0..3 {
         prints(&cluster, node, &["get", STORE, "a"], &copy);
     }
@@ -191,49 +192,48 @@ fn store_with_a_changed_setting_refuses_calls_until_its_entries_are_copied_or_dr
         &["list", STORE],
         &["export", STORE],
         // A part of the entries would leave the others out of sight.
-        &["copy", volatile, durable, "--prefix", "b"],
+        &["copy", VOLATILE, DURABLE, "--prefix", "b"],
     ] {
         let (is_done, text) = cluster.cli(call);
         assert!(!is_done && text.contains(&copy), "{call:?}: {text}");
     }
-    assert!(cluster.cli_at([0], &["copy", volatile, durable, "--prefix", "a"]).0);
+    assert!(cluster.cli_at([0], &["copy", VOLATILE, DURABLE, "--prefix", "a"]).0);
     prints(&cluster, 0, &["get", STORE, "b"], &copy);
-    prints(&cluster, 0, &["copy", volatile, durable, "--after", "b"], "without --after");
+    prints(&cluster, 0, &["copy", VOLATILE, DURABLE, "--after", "b"], "without --after");
     // The restored store would serve a part of its entries.
     let (is_done, text) = cluster.cli_at([0], &["backup", "partial"]);
     assert!(!is_done && text.contains(&copy), "{text}");
-    let (is_done, text) = cluster.cli_at([0], &["copy", volatile, durable]);
+    let (is_done, text) = cluster.cli_at([0], &["copy", VOLATILE, DURABLE]);
     assert!(is_done && text.contains("copied 3 entries"), "{text}");
     for node in 0..3 {
         assert_eq!(cluster.succeed(node, &["get", STORE, "c"]), "old");
     }
-    prints(&cluster, 0, &["copy", volatile, durable], "no entries to move");
+    prints(&cluster, 0, &["copy", VOLATILE, DURABLE], "no entries to move");
     // A delete must not bring the refusal back.
     cluster.succeed(0, &["delete", STORE, "c"]);
     prints(&cluster, 0, &["get", STORE, "c"], "absent");
 
     cluster.change_durable(false);
-    prints(&cluster, 0, &["list", STORE], &format!("plimsoll copy {durable} {volatile}"));
+    prints(&cluster, 0, &["list", STORE], &format!("plimsoll copy {DURABLE} {VOLATILE}"));
     // A move that is given up has taken nothing from the disk.
-    assert!(cluster.cli_at([0], &["copy", durable, volatile, "--prefix", "a"]).0);
+    assert!(cluster.cli_at([0], &["copy", DURABLE, VOLATILE, "--prefix", "a"]).0);
     cluster.change_durable(true);
     assert_eq!(cluster.succeed(0, &["get", STORE, "a"]), "old");
     // Beside the partial copy, a deleted key would return with the next move.
-    let drop_copy = format!("plimsoll delete {volatile}");
+    let drop_copy = format!("plimsoll delete {VOLATILE}");
     prints(&cluster, 0, &["delete", STORE, "a"], &drop_copy);
-    assert!(cluster.cli_at([0], &["delete", volatile, "--prefix", "", "--yes"]).0);
+    assert!(cluster.cli_at([0], &["delete", VOLATILE, "--prefix", "", "--yes"]).0);
     cluster.succeed(0, &["delete", STORE, "a"]);
     assert_eq!(cluster.succeed(0, &["get", STORE, "b"]), "old");
 
     cluster.change_durable(false);
-    let (is_done, text) = cluster.cli_at([0], &["delete", durable, "--prefix", "", "--yes"]);
+    let (is_done, text) = cluster.cli_at([0], &["delete", DURABLE, "--prefix", "", "--yes"]);
     assert!(is_done, "{text}");
     prints(&cluster, 0, &["get", STORE, "b"], "absent");
 }
 
 #[test]
-fn entries_that_an_earlier_move_has_left_are_not_served_before_a_move_that_names_them() {
-    let (volatile, durable) = ("crdt:sessions", "crdt-durable:sessions");
+fn entries_that_an_earlier_move_has_left_are_neither_served_nor_mixed_into_a_move() {
     let mut cluster = Processes::start();
     let keys = ["a", "deleted", "replaced", "y"];
     keys.iter().for_each(|key| _ = cluster.succeed(0, &["set", STORE, key, "old"]));
@@ -251,13 +251,46 @@ fn entries_that_an_earlier_move_has_left_are_not_served_before_a_move_that_names
         let (is_done, text) = cluster.cli_at([0], &["get", STORE, key]);
         assert!(!is_done && text.contains("plimsoll copy"), "{key}: {text}");
     }
-    let (is_done, text) = cluster.cli_at([0], &["copy", volatile, durable]);
-    assert!(is_done && text.contains("1 entry that crdt:sessions lacks"), "{text}");
-    assert!(text.contains("such as \"deleted\""), "{text}");
-    // The store's own entries would look the same beside a few stray writes, so none is deleted.
-    for (key, value) in [("a", "old"), ("deleted", "old"), ("replaced", "new"), ("z", "new")] {
+    for prefix in ["", "z"] {
+        let (is_done, text) = cluster.cli_at([0], &["copy", VOLATILE, DURABLE, "--prefix", prefix]);
+        assert!(!is_done, "{text}");
+        // The store's own entries would look the same beside a few stray writes, so the user decides.
+        for outdated in [VOLATILE, DURABLE] {
+            assert!(text.contains(&format!("plimsoll delete {outdated} ")), "{text}");
+        }
+    }
+
+    cluster.change_durable(false);
+    assert!(cluster.cli_at([0], &["delete", DURABLE, "--prefix", "", "--yes"]).0);
+    cluster.change_durable(true);
+    let (is_done, text) = cluster.cli_at([0], &["copy", VOLATILE, DURABLE]);
+    assert!(is_done, "{text}");
+    for (key, value) in [("a", "old"), ("replaced", "new"), ("z", "new")] {
         assert_eq!(cluster.succeed(0, &["get", STORE, key]), value);
     }
+    prints(&cluster, 0, &["get", STORE, "deleted"], "absent");
+}
+
+#[test]
+fn backup_of_an_embedded_node_fails_while_a_durable_store_waits_for_its_entries() {
+    let mut cluster = Processes::made();
+    (0..3).for_each(|node| cluster.set_durable(node, false));
+    cluster.run_all();
+    cluster.succeed(0, &["set", STORE, "k", "v"]);
+    cluster.change_durable(true);
+
+    cluster.stop_cleanly(0);
+    let config = cluster.folder.path().join(cluster.config(0));
+    let engine = Plimsoll::open(Config::load(config, LoadOptions::default()).unwrap()).unwrap();
+    let file = cluster.folder.path().join("backup");
+    let store = engine.store(STORE).unwrap();
+    cluster.wait(PATIENCE, || match store.has("k") {
+        Err(error) if error.detail("reason") == Some(&"old_data".into()) => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    let error = engine.backup(&file).unwrap_err();
+    assert_eq!(error.detail("reason"), Some(&"old_data".into()), "{error}");
+    assert!(!file.exists());
 }
 
 #[test]
@@ -276,10 +309,10 @@ fn move_deletes_the_old_entries_although_some_expire_meanwhile() {
 
     cluster.change_durable(false);
     prints(&cluster, 0, &["list", STORE], "plimsoll copy");
-    let (is_done, text) = cluster.cli_at([0], &["copy", "crdt-durable:sessions", "crdt:sessions"]);
+    let (is_done, text) = cluster.cli_at([0], &["copy", DURABLE, VOLATILE]);
     assert!(is_done, "{text}");
     assert_eq!(cluster.succeed(0, &["get", STORE, "first"]), "1");
-    assert!(!cluster.cli_at([0], &["get", "crdt-durable:sessions", "first"]).0);
+    assert!(!cluster.cli_at([0], &["get", DURABLE, "first"]).0);
 }
 
 #[test]

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 
-use super::replica_driver::{CrdtHandle, old_data_error, rejection_error};
-use crate::core::crdt::{Replica, VisibleValue, WriteResult};
+use super::replica_driver::{CrdtHandle, mixed_data_error, old_data_error, rejection_error};
+use crate::core::crdt::{PutRefusal, Replica, VisibleValue, WriteResult};
 use crate::core::gossip::ReplicaKind;
 use crate::core::kv::{KeyPage, PageQuery, QualifiedKey};
 use crate::core::raft::{Failure, FailureReason};
@@ -122,10 +122,14 @@ pub(crate) async fn put(
     ttl: Option<Ttl>,
     timeout: Duration,
 ) -> Result<ReplicaWriteResult> {
-    let is_copy =
-        replicas.with_left_behind(kind, key.keyspace(), |old| old.is_copied_by(&key, &value));
-    if is_copy == Some(false) {
-        return Err(old_data_error(kind, key.keyspace()).with_outcome(Outcome::None));
+    let namespace = key.keyspace();
+    let checked = replicas.with_left_behind(kind, namespace, |old| old.check_put(&key, &value));
+    if let Some(Err(refusal)) = checked {
+        let error = match refusal {
+            PutRefusal::IsNoCopy => old_data_error(kind, namespace),
+            PutRefusal::StoreHasOwnEntries => mixed_data_error(kind, namespace),
+        };
+        return Err(error.with_outcome(Outcome::None));
     }
     Ok(to_client_result(&replicas.put(kind, key, value, ttl, timeout).await?))
 }

@@ -257,7 +257,7 @@ impl Processes {
         program::signal(self.running[node].as_ref().unwrap(), signal);
     }
 
-    fn config(&self, node: usize) -> String {
+    pub fn config(&self, node: usize) -> String {
         format!("c/n{}/plimsoll.yaml", node + 1)
     }
 

@@ -51,7 +51,7 @@ impl RunningRequest {
             Err(error) if error.kind() == ErrorKind::Invalid => return self.send_parts(None).await,
             Err(error) => return Ok(ClientResponse::Error(error)),
         };
-        if let Err(error) = crdt.check_durable_stores_are_whole() {
+        if let Err(error) = crdt.check_no_durable_store_waits() {
             return Ok(ClientResponse::Error(error));
         }
         self.send_parts(replica_parts(replica)).await

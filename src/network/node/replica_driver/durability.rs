@@ -272,18 +272,45 @@ impl DurabilityDecisions {
 
 /// Returns the error for a call on a namespace whose entries are still in the other replica.
 pub(in crate::network::node) fn old_data_error(kind: ReplicaKind, namespace: &str) -> Error {
-    let (setting, old, new) = match kind {
-        ReplicaKind::Durable => ("durable: true", "crdt", "crdt-durable"),
-        ReplicaKind::Volatile => ("durable: false", "crdt-durable", "crdt"),
-    };
+    let old = store_name(kind.other(), namespace);
+    let new = store_name(kind, namespace);
+    let setting = setting_of(kind);
     let message = format!(
-        "the namespace {namespace} now has {setting}, but has entries in \
-         {old}:{namespace}; while its nodes run, move them with `plimsoll copy {old}:{namespace} \
-         {new}:{namespace}`, or drop them with `plimsoll delete {old}:{namespace} --prefix '' \
-         --yes`, each with --cluster or --folder; they are outdated only if the store has been \
-         used with {setting} since they were copied"
+        "the namespace {namespace} now has {setting}, but has entries in {old}; while its nodes \
+         run, move them with `plimsoll copy {old} {new}`, or drop them with `plimsoll delete \
+         {old} --prefix '' --yes`, each with --cluster or --folder; they are outdated only if the \
+         store has been used with {setting} since they were copied"
     );
     Error::invalid(message).with_detail("reason", "old_data")
+}
+
+/// Returns the error for the copy of an old entry into a store that has other entries too.
+pub(in crate::network::node) fn mixed_data_error(kind: ReplicaKind, namespace: &str) -> Error {
+    let old = store_name(kind.other(), namespace);
+    let new = store_name(kind, namespace);
+    let former_setting = setting_of(kind.other());
+    let message = format!(
+        "{new} has entries that differ from those in {old}, and a copy would mix them; if the \
+         entries in {old} are outdated or an unfinished copy, drop them with `plimsoll delete \
+         {old} --prefix '' --yes`; if those in {new} are outdated, return to {former_setting}, \
+         drop them with `plimsoll delete {new} --prefix '' --yes`, and change the setting again"
+    );
+    Error::invalid(message).with_detail("reason", "old_data")
+}
+
+/// Returns the name under which the command line finds a namespace in a replica.
+fn store_name(kind: ReplicaKind, namespace: &str) -> String {
+    match kind {
+        ReplicaKind::Durable => format!("crdt-durable:{namespace}"),
+        ReplicaKind::Volatile => format!("crdt:{namespace}"),
+    }
+}
+
+const fn setting_of(kind: ReplicaKind) -> &'static str {
+    match kind {
+        ReplicaKind::Durable => "durable: true",
+        ReplicaKind::Volatile => "durable: false",
+    }
 }
 
 /// Returns the error for a request that disagrees with the cluster on whether a namespace is stored

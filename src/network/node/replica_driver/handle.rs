@@ -2,7 +2,6 @@
 //! reads from copies that this task publishes.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use super::writes::{Refusal, Write, WriteAction};
 use super::{ClusterMembers, REPLICA_KINDS, RemovalHandle};
 use crate::core::crdt::{LeftBehind, MemberId, Replica, ReplicaRejection, WriteResult};
 use crate::core::gossip::{CopyState, ReplicaKind};
-use crate::core::kv::{KeyRef, QualifiedKey};
+use crate::core::kv::QualifiedKey;
 use crate::core::raft::sole_member::Service;
 use crate::core::raft::{Failure, FailureReason, REMOVED, RaftId};
 use crate::core::types::clock::{Clock, UnixMillis};
@@ -307,20 +306,16 @@ impl CrdtHandle {
         self.with_replica(kind, Replica::clone)
     }
 
-    /// Fails if a durable store still has entries in the volatile replica, which a backup would lack.
-    pub(crate) fn check_durable_stores_are_whole(&self) -> Result<()> {
+    /// Fails while a durable store waits for its entries in the volatile replica, which a backup would lack.
+    pub(crate) fn check_no_durable_store_waits(&self) -> Result<()> {
         let kind = ReplicaKind::Durable;
-        let Ok(volatile) = self.with_replica(kind.other(), Replica::clone) else { return Ok(()) };
-        let mut namespace = String::new();
-        loop {
-            // No key has this byte.
-            let end = KeyRef { keyspace: &namespace, key: b"\xff" };
-            let next = volatile.map().range(Bound::Excluded(end), self.wall()).next();
-            let Some(key) = next.map(|entry| entry.key()) else { return Ok(()) };
-            key.keyspace().clone_into(&mut namespace);
-            if self.with_left_behind(kind, &namespace, |_| ()).is_some() {
-                return Err(old_data_error(kind, &namespace));
-            }
+        let copies = self.published.borrow();
+        let Ok(new) = copies.readable_replica(kind) else { return Ok(()) };
+        let Some(old) = copies.replicas.get(&kind.other()) else { return Ok(()) };
+        let has_chosen = |namespace: &str| copies.durability.has_chosen(kind, namespace);
+        match LeftBehind::find_keyspace(old.map(), new.map(), has_chosen, self.wall()) {
+            Some(namespace) => Err(old_data_error(kind, &namespace)),
+            None => Ok(()),
         }
     }
 

@@ -105,7 +105,7 @@ async fn backup_part(source: Source, is_replica: bool) -> Result<Option<Chunks>>
         Source::Node(route) => match route.session().access() {
             ClusterAccess::Node(node) if is_replica => {
                 _ = timeout(PATIENCE, node.crdt().until_readable(Durable)).await;
-                node.crdt().check_durable_stores_are_whole()?;
+                node.crdt().check_no_durable_store_waits()?;
                 Box::new(replica_parts(node.crdt().replica(Durable).await?))
             }
             ClusterAccess::Node(node) => {

@@ -48,7 +48,7 @@ pub async fn copy(args: CopyArgs) -> Result<Exit> {
     // A store that has waited serves only after its last entry, whatever options each run had.
     let has_all = copy.target_has_waited || (args.prefix.is_empty() && args.after.is_empty());
     if result.is_ok() && has_all && opened.are_twins() && !args.dry_run {
-        result = finish_move(&args.from, &copy.source, &copy.target, copy.target_has_waited).await;
+        result = finish_move(&args.from, &copy.source, &copy.target).await;
     }
     if result.is_ok() && copy.progress.cursor.is_empty() {
         copy.source.warn_if_empty(&args.from, &args.location).await;
@@ -65,7 +65,7 @@ fn explain_failed_move(error: Error, args: &CopyArgs, progress: &mut Progress) -
     }
     // An error of the target has the key before it, and gives a cursor to skip.
     if is_absent_from_old_replica(&error) && progress.skip_cursor.is_none() {
-        let (from, to) = (&args.from, &args.to);
+        let CopyArgs { from, to, .. } = args;
         return Error::invalid(format!("the store uses {to}, and {from} has no entries to move"));
     }
     error

@@ -8,7 +8,6 @@ use super::endpoint::Endpoint;
 use super::entries;
 use crate::core::types::entry::{Key, ListQuery};
 use crate::core::types::error::{Error, Result};
-use crate::core::types::value::Value;
 use crate::tools::cli::args::Target;
 use crate::tools::cli::output;
 
@@ -23,12 +22,7 @@ pub(super) fn is_absent_from_old_replica(error: &Error) -> bool {
 }
 
 /// Deletes all entries from one replica of a namespace, if its store uses the other and serves.
-pub(super) async fn finish_move(
-    from: &Target,
-    source: &Endpoint,
-    target: &Endpoint,
-    target_has_waited: bool,
-) -> Result<()> {
+pub(super) async fn finish_move(from: &Target, source: &Endpoint, target: &Endpoint) -> Result<()> {
     let (Endpoint::Store(old), Endpoint::Store(new)) = (source, target) else { return Ok(()) };
     // No key has this prefix. Without a configuration, the two replicas are independent stores.
     match old.list(&ListQuery::new().prefix(&b"\xff"[..])).await {
@@ -46,9 +40,6 @@ pub(super) async fn finish_move(
         Err(error) if is_absent_from_old_replica(&error) => return Ok(()),
         keys => keys?,
     };
-    if target_has_waited {
-        warn_of_other_keys(from, &keys_of(target).await?, &keys);
-    }
     output::progress(&format!(
         "the store serves again; deleting {} from its old place (if that is interrupted, drop the \
          rest with `plimsoll delete {from} --prefix '' --yes` instead of copying them again)",
@@ -64,21 +55,6 @@ pub(super) async fn finish_move(
         }
     }
     Ok(())
-}
-
-/// Names the keys that the store had before the move, and that the move has not replaced.
-///
-/// They stay: either an earlier move has left them, or the source had only a few stray writes. The
-/// entries look the same in both cases.
-fn warn_of_other_keys(from: &Target, all: &BTreeSet<Key>, moved: &BTreeSet<Key>) {
-    let mut others = all.difference(moved);
-    let Some(first) = others.next() else { return };
-    output::warning(&format!(
-        "the store also has {} that {from} lacks, such as {:?}; a copy in the other direction may \
-         have left them, so check whether they were deleted since",
-        entries(1 + others.count()),
-        Value::from(first.as_str())
-    ));
 }
 
 async fn keys_of(endpoint: &Endpoint) -> Result<BTreeSet<Key>> {

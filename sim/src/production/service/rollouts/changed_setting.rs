@@ -2,6 +2,8 @@
 //!
 //! The copy stops at a random entry, and a node may restart there. The operator then completes the
 //! move, or returns to the former setting and drops the copies. At no time may the store serve only some of its entries.
+//!
+//! Sometimes the operator keeps the old entries, as the copy of 0.1.3 did, and later moves the store back.
 
 use std::time::Duration;
 
@@ -9,6 +11,7 @@ use madsim::time::sleep;
 use plimsoll::entry::ListQuery;
 use plimsoll::error::Result;
 use plimsoll::gossip::ReplicaKind;
+use plimsoll::value::Value;
 
 use super::{Rollout, Run};
 use crate::production::runtime::now;
@@ -16,6 +19,7 @@ use crate::production::service::cluster::Checked;
 use crate::promises::CHANGED_SETTING_HIDES_NOTHING;
 
 pub const NAMESPACE: &str = "moved";
+const VALUE_BYTES: u64 = 10;
 
 /// Time in which all nodes hear of a write or of a setting.
 const SPREAD_TIME: Duration = Duration::from_secs(40);
@@ -57,13 +61,13 @@ impl Run<'_> {
 
         let copied = self.cluster.rng.below(keys.len() as u64) as usize;
         self.write(new, &keys[..copied]).await?;
-        if self.cluster.rng.chance(500_000) {
+        if self.cluster.rng.percent(50) {
             let node = self.cluster.rng.pick(&self.cluster.running());
             self.replace(node, Rollout::Restart).await?;
         }
         self.expect_refusals(new).await?;
 
-        if self.cluster.rng.chance(300_000) {
+        if self.cluster.rng.percent(30) {
             // A kill may have taken the copies that no other node had yet.
             self.write(new, &keys[..copied]).await?;
             sleep(SPREAD_TIME).await;
@@ -76,11 +80,52 @@ impl Run<'_> {
             return self.until_all_answer(old, all).await;
         }
         let node = self.write(new, &keys).await?;
+        if self.cluster.rng.percent(50) && keys.len() > 2 {
+            self.until_all_answer(new, all).await?;
+            return self.move_back_beside_leftovers(old, &keys).await;
+        }
         self.delete(node, old, &keys).await?;
         self.until_all_answer(new, all).await
     }
 
-    /// Deletes keys from the replica that the store does not use, the last one first.
+    /// Deletes a key that the old entries still have, and checks that a move back does not revive it.
+    async fn move_back_beside_leftovers(&mut self, old: ReplicaKind, keys: &[String]) -> Checked {
+        let new = old.other();
+        let node = self.cluster.rng.pick(&self.cluster.running());
+        self.delete(node, new, &keys[1..2]).await?;
+        self.moved_count -= 1;
+        let remaining = Answer::Entries(self.moved_count);
+        self.until_all_answer(new, remaining).await?;
+
+        self.roll_out_setting(old).await?;
+        // Until a node knows that the setting has changed, it takes a call for one of `plimsoll copy`.
+        sleep(SPREAD_TIME).await;
+        self.expect_refusals(old).await?;
+        for node in self.cluster.running() {
+            let caller = self.cluster.caller(&[node]);
+            let store = caller.crdt_store(NAMESPACE, old);
+            let first = keys[0].clone();
+            let deleted = keys[1].clone();
+            let calls = async move {
+                let is_served = store.get(&deleted).await.is_ok();
+                let copy = Value::from("x".repeat(VALUE_BYTES as usize));
+                Ok(is_served || store.set(&first, copy, None).await.is_ok())
+            };
+            if caller.call("reads a deleted key, and begins a copy".to_owned(), calls).await? {
+                let details = format!("n{node} serves {}, or accepts a copy beside it", keys[1]);
+                return Err(CHANGED_SETTING_HIDES_NOTHING.broken(details).last_event_of(node));
+            }
+        }
+
+        // The way out that the error names.
+        self.roll_out_setting(new).await?;
+        self.until_all_answer(new, remaining).await?;
+        let node = self.cluster.rng.pick(&self.cluster.running());
+        self.delete(node, old, keys).await?;
+        self.until_all_answer(new, remaining).await
+    }
+
+    /// Deletes keys from a replica, the last one first.
     async fn delete(&self, node: u8, kind: ReplicaKind, keys: &[String]) -> Checked {
         let caller = self.cluster.caller(&[node]);
         for key in keys.iter().rev() {
@@ -106,7 +151,7 @@ impl Run<'_> {
         let node = self.cluster.rng.pick(&self.cluster.running());
         let caller = self.cluster.caller(&[node]);
         for key in keys {
-            caller.set(&caller.crdt_store(NAMESPACE, kind), key, 10).await?;
+            caller.set(&caller.crdt_store(NAMESPACE, kind), key, VALUE_BYTES).await?;
         }
         Ok(node)
     }
