@@ -43,7 +43,7 @@ class Deep(CloneTest):
         self.commit("CHANGELOG.md")
         self.assertEqual(self.deep(), (0, set()))
         self.commit("models/src/raft.rs")
-        self.assertEqual(self.deep(), (0, {"models", "searches", "bugs", "upgrade"}))
+        self.assertEqual(self.deep(), (0, {"models", "searches", "slow", "bugs", "upgrade"}))
 
     def test_failure_of_a_first_check_postpones_the_later_ones_unless_they_are_named(self):
         self.assertEqual(self.deep("verification", "move", BROKEN="fuzz"), (1, {"fuzz", "programs", "nodes", "move"}))

@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
-# Installs the module for Lua 5.4 and LuaJIT, and tests it in both. Needs both interpreters, LuaRocks with the headers of
-# Lua 5.1 and 5.4, luacheck, SQLite and Python. The builds share most dependencies with `cargo build` in bindings/.
+# Installs the module for an interpreter, and tests it there: test.sh [lua5.4] [luajit]. Without arguments, it does both.
+#
+# It needs LuaRocks with the headers of Lua 5.4 or 5.1, luacheck, SQLite and Python. The builds share most dependencies with
+# `cargo build` in bindings/.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
@@ -32,7 +34,13 @@ check() (
     python3 -B "$here/../conformance/run.py" "$2" "$here/tests/driver.lua"
 )
 
-install 5.4
-install 5.1
-check 5.4 lua5.4
-check 5.1 luajit
+[ $# -gt 0 ] || set -- lua5.4 luajit
+for interpreter; do
+    case $interpreter in
+    lua5.4) version=5.4 ;;
+    luajit) version=5.1 ;;
+    *) echo "unknown interpreter \`$interpreter\`; use lua5.4 or luajit" >&2 && exit 2 ;;
+    esac
+    install "$version"
+    check "$version" "$interpreter"
+done
