@@ -235,7 +235,7 @@ fn store_with_a_changed_setting_refuses_calls_until_its_entries_are_copied_or_dr
 #[test]
 fn entries_that_an_earlier_move_has_left_are_neither_served_nor_mixed_into_a_move() {
     let mut cluster = Processes::start();
-    let keys = ["a", "deleted", "replaced", "y"];
+    let keys = ["deleted", "replaced", "unchanged", "y"];
     keys.iter().for_each(|key| _ = cluster.succeed(0, &["set", STORE, key, "old"]));
 
     // These puts are a copy that has not deleted its source.
@@ -251,7 +251,7 @@ fn entries_that_an_earlier_move_has_left_are_neither_served_nor_mixed_into_a_mov
         let (is_done, text) = cluster.cli_at([0], &["get", STORE, key]);
         assert!(!is_done && text.contains("plimsoll copy"), "{key}: {text}");
     }
-    for prefix in ["", "z"] {
+    for prefix in ["", "unchanged"] {
         let (is_done, text) = cluster.cli_at([0], &["copy", VOLATILE, DURABLE, "--prefix", prefix]);
         assert!(!is_done, "{text}");
         // The store's own entries would look the same beside a few stray writes, so the user decides.
@@ -265,7 +265,7 @@ fn entries_that_an_earlier_move_has_left_are_neither_served_nor_mixed_into_a_mov
     cluster.change_durable(true);
     let (is_done, text) = cluster.cli_at([0], &["copy", VOLATILE, DURABLE]);
     assert!(is_done, "{text}");
-    for (key, value) in [("a", "old"), ("replaced", "new"), ("z", "new")] {
+    for (key, value) in [("replaced", "new"), ("unchanged", "old"), ("z", "new")] {
         assert_eq!(cluster.succeed(0, &["get", STORE, key]), value);
     }
     prints(&cluster, 0, &["get", STORE, "deleted"], "absent");

@@ -29,6 +29,9 @@ use crate::core::types::value::Encoded;
 /// The copy skips expired entries by its own reading of the clock.
 const EXPIRY_MARGIN_MS: u64 = 2_000;
 
+/// Number of a store's first entries for which each call looks for a later copy in the other replica.
+const ORIGINALS_MAX: usize = 64;
+
 /// The entries that a store has left in the other replica.
 pub(crate) struct LeftBehind<'a> {
     old: &'a LwwMap,
@@ -55,7 +58,7 @@ impl<'a> LeftBehind<'a> {
 
         let now = now.max(new.expiry_clock());
         let next = next_to_copy(old, new, keyspace, now)
-            .or_else(|| first_abandoned_copy(old, new, keyspace, now))?;
+            .or_else(|| first_later_copy(old, new, keyspace, now))?;
         Some(Self { old, new, next, now })
     }
 
@@ -145,17 +148,28 @@ fn next_to_copy<'a>(
     old.keyspace_after(keyspace, copied_until.as_bytes()).find(|entry| entry.is_visible(soon))
 }
 
-/// Returns the old entry under the store's first key, if that entry is a later copy of the store's own.
-fn first_abandoned_copy<'a>(
+/// Returns an old entry that is a later copy of one of the store's first entries.
+///
+/// The entries have then moved the other way, in part or completely, and some may have changed since.
+fn first_later_copy<'a>(
     old: &'a LwwMap,
     new: &LwwMap,
     keyspace: &str,
     now: UnixMillis,
 ) -> Option<&'a Entry> {
-    let original = new.keyspace_after(keyspace, b"").find(|entry| entry.is_visible(now))?;
-    let key = original.key();
-    let copy = old.get(&key, now)?;
-    (original.stamp() < copy.stamp() && has_value(old, &key, &original.value()?)).then_some(copy)
+    let mut originals =
+        new.keyspace_after(keyspace, b"").filter(|entry| entry.is_visible(now)).peekable();
+    // A move the other way has written all old entries after those of the store.
+    let first_old = old.keyspace_after(keyspace, b"").find(|entry| entry.is_visible(now))?;
+    if first_old.stamp() < originals.peek()?.stamp() {
+        return None;
+    }
+    originals.take(ORIGINALS_MAX).find_map(|original| {
+        let key = original.key();
+        let copy = old.get(&key, now)?;
+        let is_copy = original.stamp() < copy.stamp() && has_value(old, &key, &original.value()?);
+        is_copy.then_some(copy)
+    })
 }
 
 /// Returns true if a key has this value, even if it has expired a moment ago.

@@ -49,6 +49,10 @@ pub async fn copy(args: CopyArgs) -> Result<Exit> {
     let has_all = copy.target_has_waited || (args.prefix.is_empty() && args.after.is_empty());
     if result.is_ok() && has_all && opened.are_twins() && !args.dry_run {
         result = finish_move(&args.from, &copy.source, &copy.target).await;
+        if result.is_err() {
+            // No entry is left to copy, so the report must not offer to resume.
+            copy.progress.cursor.clear();
+        }
     }
     if result.is_ok() && copy.progress.cursor.is_empty() {
         copy.source.warn_if_empty(&args.from, &args.location).await;

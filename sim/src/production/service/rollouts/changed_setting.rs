@@ -80,20 +80,27 @@ impl Run<'_> {
             return self.until_all_answer(old, all).await;
         }
         let node = self.write(new, &keys).await?;
-        if self.cluster.rng.percent(50) && keys.len() > 2 {
+        if self.cluster.rng.percent(50) {
             self.until_all_answer(new, all).await?;
-            return self.move_back_beside_leftovers(old, &keys).await;
+            return self.move_back_beside_leftovers(old, new, &keys).await;
         }
         self.delete(node, old, &keys).await?;
         self.until_all_answer(new, all).await
     }
 
     /// Deletes a key that the old entries still have, and checks that a move back does not revive it.
-    async fn move_back_beside_leftovers(&mut self, old: ReplicaKind, keys: &[String]) -> Checked {
-        let new = old.other();
+    async fn move_back_beside_leftovers(
+        &mut self,
+        old: ReplicaKind,
+        new: ReplicaKind,
+        keys: &[String],
+    ) -> Checked {
+        // Without its last key, the store would look like an unfinished copy.
+        let mut kept = keys.to_vec();
+        let deleted = kept.remove(self.cluster.rng.below(keys.len() as u64 - 1) as usize);
         let node = self.cluster.rng.pick(&self.cluster.running());
-        self.delete(node, new, &keys[1..2]).await?;
-        self.moved_count -= 1;
+        self.delete(node, new, std::slice::from_ref(&deleted)).await?;
+        self.moved_count = kept.len();
         let remaining = Answer::Entries(self.moved_count);
         self.until_all_answer(new, remaining).await?;
 
@@ -104,15 +111,15 @@ impl Run<'_> {
         for node in self.cluster.running() {
             let caller = self.cluster.caller(&[node]);
             let store = caller.crdt_store(NAMESPACE, old);
-            let first = keys[0].clone();
-            let deleted = keys[1].clone();
+            let first = kept[0].clone();
+            let key = deleted.clone();
             let calls = async move {
-                let is_served = store.get(&deleted).await.is_ok();
+                let is_served = store.get(&key).await.is_ok();
                 let copy = Value::from("x".repeat(VALUE_BYTES as usize));
                 Ok(is_served || store.set(&first, copy, None).await.is_ok())
             };
             if caller.call("reads a deleted key, and begins a copy".to_owned(), calls).await? {
-                let details = format!("n{node} serves {}, or accepts a copy beside it", keys[1]);
+                let details = format!("n{node} serves {deleted}, or accepts a copy beside it");
                 return Err(CHANGED_SETTING_HIDES_NOTHING.broken(details).last_event_of(node));
             }
         }
