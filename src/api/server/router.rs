@@ -35,8 +35,8 @@ pub(super) struct Router {
     origins: Origins,
     grpc: grpc::Services,
     pub reporter: Arc<Reporter>,
-    /// Budget for health checks and reflection. They need no token, so they must neither use up the
-    /// memory for other calls nor keep a connection open.
+    /// Budget for health checks, reflection and rejected uploads. They need no token, so they must
+    /// neither use up the memory for other calls nor keep a connection open.
     public_budget: Arc<Budget>,
 }
 
@@ -77,12 +77,11 @@ impl Router {
             let result = self.respond_to_json(request, peer, deadline).boxed().await;
             let has_unread_body = result.is_err() && !body.is_end_stream();
             let mut response = result.unwrap_or_else(|error| errors.response(error));
-            // Many clients read the answer only after they have sent the body. If the connection
-            // closed now, they would see a broken pipe instead of the error.
-            if has_unread_body && is_http1 {
-                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-                let discard = async move { while let Some(Ok(_)) = body.frame().await {} };
-                tokio::spawn(timeout_at(deadline, discard));
+            if has_unread_body {
+                self.discard(body, deadline);
+                if is_http1 {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
             }
             self.origins.add_headers(origin, response.headers_mut());
             response
@@ -135,6 +134,18 @@ impl Router {
         let request = read_body(request, budget, deadline).await?;
         let _execution = budget.start_execution();
         Ok(keep_until_sent(call, json::respond(&caller, &request, budget).await))
+    }
+
+    /// Reads the rest of a rejected upload in the background.
+    ///
+    /// Many clients read the answer only after they have sent the body. If the connection or the
+    /// stream ended before, they would report that instead of the error.
+    fn discard(&self, mut body: Incoming, deadline: Instant) {
+        let Ok(call) = self.public_budget.reserve(CALL_BYTES) else { return };
+        tokio::spawn(timeout_at(deadline, async move {
+            while let Some(Ok(_)) = body.frame().await {}
+            drop(call);
+        }));
     }
 
     fn find_caller(&self, headers: &HeaderMap, peer: &Peer) -> Result<Arc<Caller>> {

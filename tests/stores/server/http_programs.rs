@@ -14,6 +14,7 @@ use std::sync::mpsc::{self, Receiver};
 use async_trait::async_trait;
 use plimsoll::entry::{Entry, Key, ListQuery, Page, PutOptions, Version};
 use plimsoll::error::{Error, Outcome, Result};
+use plimsoll::limits::SERVER_REQUEST_BYTES_MAX;
 use plimsoll::policy::Rights;
 use plimsoll::server::Server;
 use plimsoll::store::{Info, MemoryOptions, MemoryStore, Store, StoreHandle};
@@ -259,6 +260,20 @@ impl Store for Failing {
 
     async fn list(&self, _: &ListQuery, _: &Rights) -> Result<Page> {
         Err(Error::timeout("no answer"))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs curl"]
+async fn curl_gets_the_error_for_an_oversized_upload() {
+    require(&["curl"]);
+    let served = super::Served::memory().await;
+    let file = served.folder.path().join("upload");
+    fs::write(&file, vec![b' '; SERVER_REQUEST_BYTES_MAX + 1]).unwrap();
+    let url = format!("{}{}/entries/k", served.address(), super::CACHE);
+    for version in ["--http1.1", "--http2-prior-knowledge"] {
+        let answer = output(curl(&[version, "--upload-file", file.to_str().unwrap(), &url]));
+        assert!(answer.contains("more than 8388608 bytes"), "{version}: {answer}");
     }
 }
 
