@@ -180,15 +180,29 @@ async fn minority_value_of_durable_is_rejected_by_its_node() {
             assert_disputed(other.has("c").await, None);
             assert_disputed(other.delete("c", None).await, Some(Outcome::None));
             assert_disputed(other.list(&ListQuery::new().prefix("c")).await, None);
-            // Entries that the namespace already holds can still be read and deleted.
+            // Only an operator can read and delete the entries that the namespace already holds.
             let space = if most { ReplicaKind::Volatile } else { ReplicaKind::Durable };
             let value = Encoded::new(&Value::from("left")).unwrap();
             let (replicas, left) = (cluster.nodes.handle(place).crdt(), format!("left{place}"));
             replicas.put(space, key(&left), value, None, PATIENCE).await.unwrap();
+            let refusal = other.get(&left).await.unwrap_err();
+            assert_eq!(refusal.detail("reason"), Some(&"old_data".into()), "{refusal}");
+            let operator = cluster.client_from(place).for_operator();
+            let other = store(ClusterAccess::Client(operator), !most);
             assert_eq!(other.get(&left).await, Ok(Some("left".into())));
             let page = other.list(&ListQuery::new().prefix(&*left)).await.unwrap();
             assert_eq!(page.items.len(), 1);
             assert_eq!(other.delete(&left, None).await, Ok(true));
+            for node in 0..says.len() {
+                let store = store(ClusterAccess::Client(cluster.client_from(node)), most);
+                let has_delete = async || {
+                    let replica = cluster.nodes.handle(node).crdt().replica(space).await.ok()?;
+                    let entry = replica.map().entry(&key(&left));
+                    entry.is_none_or(|entry| entry.is_delete()).then_some(())
+                };
+                eventually("the delete arrives", has_delete).await;
+                eventually("the store serves again", async || store.has("k").await.ok()).await;
+            }
         }
 
         cluster.nodes.stop(odd).await;

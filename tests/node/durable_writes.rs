@@ -1,12 +1,10 @@
-//! Durable CRDT writes are not dropped in passing: by a removal, a replacement or a changed setting.
+//! Durable CRDT writes are not dropped in passing: by a removal or a replacement.
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use plimsoll::blocking::Plimsoll;
 use plimsoll::client::Client;
-use plimsoll::config::{Config, LoadOptions};
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::QualifiedKey;
@@ -14,15 +12,14 @@ use plimsoll::value::Encoded;
 
 use crate::replica_restarts::{prints, readyz_says};
 use crate::support::processes::{PATIENCE, Processes};
-use crate::support::program::{Signal, run};
+use crate::support::program::Signal;
 
 const STORE: &str = "app:sessions";
-const VOLATILE: &str = "crdt:sessions";
 const DURABLE: &str = "crdt-durable:sessions";
 const WAY_OUT: &str = "plimsoll member remove n3 --accept-loss";
 
 impl Processes {
-    fn stop_cleanly(&mut self, node: usize) {
+    pub fn stop_cleanly(&mut self, node: usize) {
         self.signal(node, Signal::TERM);
         assert!(self.ended(node).0.success());
     }
@@ -31,20 +28,10 @@ impl Processes {
         fs::rename(self.folder.path().join(from), self.folder.path().join(to)).unwrap();
     }
 
-    fn set_durable(&self, node: usize, durable: bool) {
+    pub fn set_durable(&self, node: usize, durable: bool) {
         let old = format!("durable: {}", !durable);
         let new = format!("durable: {durable}");
         self.edit(node, |line| line.replace(&old, &new));
-    }
-
-    /// Changes the setting `durable` with a rolling restart.
-    fn change_durable(&mut self, durable: bool) {
-        for node in 0..3 {
-            self.stop_cleanly(node);
-            self.set_durable(node, durable);
-            self.run(node);
-            readyz_says(self, node, "200 OK");
-        }
     }
 }
 
@@ -168,179 +155,4 @@ fn running_member_is_removed_with_all_writes_that_it_has_acknowledged() {
         let (_, export) = cluster.cli_at([0], &["export", STORE]);
         acknowledged.iter().find(|key| !export.contains(*key)).cloned().map_or(Ok(()), Err)
     });
-}
-
-#[test]
-fn store_with_a_changed_setting_refuses_calls_until_its_entries_are_copied_or_dropped() {
-    let mut cluster = Processes::made();
-    (0..3).for_each(|node| cluster.set_durable(node, false));
-    cluster.run_all();
-    for key in ["a", "b", "c"] {
-        cluster.succeed(0, &["set", STORE, key, "old"]);
-    }
-
-    cluster.change_durable(true);
-    let copy = format!("plimsoll copy {VOLATILE} {DURABLE}");
-    for node in 0..3 {
-        prints(&cluster, node, &["get", STORE, "a"], &copy);
-    }
-    for call in [
-        &["set", STORE, "a", "new"][..],
-        &["set", STORE, "z", "new"],
-        &["has", STORE, "b"],
-        &["delete", STORE, "b"],
-        &["list", STORE],
-        &["export", STORE],
-        // A part of the entries would leave the others out of sight.
-        &["copy", VOLATILE, DURABLE, "--prefix", "b"],
-    ] {
-        let (is_done, text) = cluster.cli(call);
-        assert!(!is_done && text.contains(&copy), "{call:?}: {text}");
-    }
-    assert!(cluster.cli_at([0], &["copy", VOLATILE, DURABLE, "--prefix", "a"]).0);
-    prints(&cluster, 0, &["get", STORE, "b"], &copy);
-    prints(&cluster, 0, &["copy", VOLATILE, DURABLE, "--after", "b"], "without --after");
-    // The restored store would serve a part of its entries.
-    let (is_done, text) = cluster.cli_at([0], &["backup", "partial"]);
-    assert!(!is_done && text.contains(&copy), "{text}");
-    let (is_done, text) = cluster.cli_at([0], &["copy", VOLATILE, DURABLE]);
-    assert!(is_done && text.contains("copied 3 entries"), "{text}");
-    for node in 0..3 {
-        assert_eq!(cluster.succeed(node, &["get", STORE, "c"]), "old");
-    }
-    prints(&cluster, 0, &["copy", VOLATILE, DURABLE], "no entries to move");
-    // A delete must not bring the refusal back.
-    cluster.succeed(0, &["delete", STORE, "c"]);
-    prints(&cluster, 0, &["get", STORE, "c"], "absent");
-
-    cluster.change_durable(false);
-    prints(&cluster, 0, &["list", STORE], &format!("plimsoll copy {DURABLE} {VOLATILE}"));
-    // A move that is given up has taken nothing from the disk.
-    assert!(cluster.cli_at([0], &["copy", DURABLE, VOLATILE, "--prefix", "a"]).0);
-    cluster.change_durable(true);
-    assert_eq!(cluster.succeed(0, &["get", STORE, "a"]), "old");
-    // Beside the partial copy, a deleted key would return with the next move.
-    let drop_copy = format!("plimsoll delete {VOLATILE}");
-    prints(&cluster, 0, &["delete", STORE, "a"], &drop_copy);
-    assert!(cluster.cli_at([0], &["delete", VOLATILE, "--prefix", "", "--yes"]).0);
-    cluster.succeed(0, &["delete", STORE, "a"]);
-    assert_eq!(cluster.succeed(0, &["get", STORE, "b"]), "old");
-
-    cluster.change_durable(false);
-    let (is_done, text) = cluster.cli_at([0], &["delete", DURABLE, "--prefix", "", "--yes"]);
-    assert!(is_done, "{text}");
-    prints(&cluster, 0, &["get", STORE, "b"], "absent");
-}
-
-#[test]
-fn entries_that_an_earlier_move_has_left_are_neither_served_nor_mixed_into_a_move() {
-    let mut cluster = Processes::start();
-    let keys = ["deleted", "replaced", "unchanged", "y"];
-    keys.iter().for_each(|key| _ = cluster.succeed(0, &["set", STORE, key, "old"]));
-
-    // These puts are a copy that has not deleted its source.
-    cluster.change_durable(false);
-    keys.iter().for_each(|key| _ = cluster.succeed(0, &["set", STORE, key, "old"]));
-    cluster.succeed(0, &["delete", STORE, "deleted"]);
-    cluster.succeed(0, &["set", STORE, "replaced", "new"]);
-    cluster.succeed(0, &["set", STORE, "z", "new"]);
-
-    cluster.change_durable(true);
-    prints(&cluster, 0, &["list", STORE], "plimsoll copy");
-    for key in ["deleted", "replaced"] {
-        let (is_done, text) = cluster.cli_at([0], &["get", STORE, key]);
-        assert!(!is_done && text.contains("plimsoll copy"), "{key}: {text}");
-    }
-    for prefix in ["", "unchanged"] {
-        let (is_done, text) = cluster.cli_at([0], &["copy", VOLATILE, DURABLE, "--prefix", prefix]);
-        assert!(!is_done, "{text}");
-        // The store's own entries would look the same beside a few stray writes, so the user decides.
-        for outdated in [VOLATILE, DURABLE] {
-            assert!(text.contains(&format!("plimsoll delete {outdated} ")), "{text}");
-        }
-    }
-
-    cluster.change_durable(false);
-    assert!(cluster.cli_at([0], &["delete", DURABLE, "--prefix", "", "--yes"]).0);
-    cluster.change_durable(true);
-    let (is_done, text) = cluster.cli_at([0], &["copy", VOLATILE, DURABLE]);
-    assert!(is_done, "{text}");
-    for (key, value) in [("replaced", "new"), ("unchanged", "old"), ("z", "new")] {
-        assert_eq!(cluster.succeed(0, &["get", STORE, key]), value);
-    }
-    prints(&cluster, 0, &["get", STORE, "deleted"], "absent");
-}
-
-#[test]
-fn backup_of_an_embedded_node_fails_while_a_durable_store_waits_for_its_entries() {
-    let mut cluster = Processes::made();
-    (0..3).for_each(|node| cluster.set_durable(node, false));
-    cluster.run_all();
-    cluster.succeed(0, &["set", STORE, "k", "v"]);
-    cluster.change_durable(true);
-
-    cluster.stop_cleanly(0);
-    let config = cluster.folder.path().join(cluster.config(0));
-    let engine = Plimsoll::open(Config::load(config, LoadOptions::default()).unwrap()).unwrap();
-    let file = cluster.folder.path().join("backup");
-    let store = engine.store(STORE).unwrap();
-    cluster.wait(PATIENCE, || match store.has("k") {
-        Err(error) if error.detail("reason") == Some(&"old_data".into()) => Ok(()),
-        other => Err(format!("{other:?}")),
-    });
-    let error = engine.backup(&file).unwrap_err();
-    assert_eq!(error.detail("reason"), Some(&"old_data".into()), "{error}");
-    assert!(!file.exists());
-}
-
-#[test]
-fn move_deletes_the_old_entries_although_some_expire_meanwhile() {
-    let mut cluster = Processes::start();
-    cluster.succeed(0, &["set", STORE, "first", "1"]);
-    // These expire one after the other, for longer than the change and the copy take.
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
-    let line = |number: u32| {
-        let deadline = now + 1.0 + f64::from(number) / 20.0;
-        format!("{{\"key\":\"k{number:04}\",\"value\":1,\"expires_at\":{deadline:.3}}}\n")
-    };
-    let lines: String = (0..600).map(line).collect();
-    fs::write(cluster.folder.path().join("lines"), lines).unwrap();
-    cluster.succeed(0, &["import", STORE, "lines"]);
-
-    cluster.change_durable(false);
-    prints(&cluster, 0, &["list", STORE], "plimsoll copy");
-    let (is_done, text) = cluster.cli_at([0], &["copy", DURABLE, VOLATILE]);
-    assert!(is_done, "{text}");
-    assert_eq!(cluster.succeed(0, &["get", STORE, "first"]), "1");
-    assert!(!cluster.cli_at([0], &["get", DURABLE, "first"]).0);
-}
-
-#[test]
-fn store_that_was_durable_does_not_look_empty_in_a_folder_without_a_node() {
-    let folder = tempfile::tempdir().unwrap();
-    let configure = |durable: bool| {
-        let text = format!(
-            "version: '1.0'\nnamespace: app\ncluster: {{enabled: true, raft: {{data_dir: data}}}}\n\
-             entries:\n  - {{name: sessions, kind: store.kv.crdt, namespace: s, durable: {durable}}}\n"
-        );
-        fs::write(folder.path().join("app.yaml"), text).unwrap();
-    };
-    let call = |call: &[&str]| run(&folder, &[call, &["--config=app.yaml"]].concat());
-    configure(true);
-    let written = call(&["set", STORE, "k", "v"]);
-    assert_eq!(written.code, 0, "{written:?}");
-
-    configure(false);
-    for arguments in [&["get", STORE, "k"][..], &["list", STORE], &["set", STORE, "other", "v"]] {
-        let refused = call(arguments);
-        assert!(refused.stderr.contains("plimsoll copy crdt-durable:s crdt:s"), "{refused:?}");
-    }
-    configure(true);
-    assert_eq!(call(&["get", STORE, "k"]).stdout.trim(), "v");
-
-    configure(false);
-    let dropped =
-        run(&folder, &["delete", "crdt-durable:s", "--prefix=", "--yes", "--folder=data"]);
-    assert_eq!(dropped.code, 0, "{dropped:?}");
-    assert!(call(&["get", STORE, "k"]).stderr.contains("absent"));
 }

@@ -21,10 +21,11 @@ mod support {
 
 mod backups;
 mod bad_input;
+#[cfg(unix)]
+mod changed_setting;
 mod client;
 mod client_attacks;
 mod crdt_client;
-#[cfg(unix)]
 mod durable_writes;
 mod everyday;
 #[cfg(target_os = "linux")]

@@ -16,6 +16,7 @@
 //! Invariants: all indexes contain the same entries. Only a replica sets the expiry clock back.
 
 mod difference;
+mod live_counts;
 
 use std::hash::{Hash, Hasher};
 use std::ops::Bound;
@@ -23,6 +24,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use imbl::OrdSet;
 
+use self::live_counts::{LiveCounts, keyspace_of};
 use super::entry::{Entry, HashedEntry};
 use super::order::EntryByKey;
 use super::trie::Trie;
@@ -70,6 +72,8 @@ pub struct LwwMap {
     ///
     /// Each keeps its value until even the slowest node's clock has passed the deadline.
     expired_by_deadline: OrdSet<(UnixMillis, EntryByKey)>,
+    /// Number of values in each keyspace that have not expired by `expiry_clock`.
+    live_counts: LiveCounts,
     /// XOR of the hashes of all values without a TTL. Replicas compare it to detect divergence.
     ///
     /// Values with a TTL are left out, because replicas expire them at different moments.
@@ -97,6 +101,7 @@ impl LwwMap {
             by_write_id: WriteIndex::default(),
             live_by_deadline: OrdSet::new(),
             expired_by_deadline: OrdSet::new(),
+            live_counts: LiveCounts::default(),
             permanent_values_hash: 0,
             expiry_clock: UnixMillis(0),
             clock_skew_max_ms,
@@ -186,6 +191,7 @@ impl LwwMap {
             // Replicas detect divergence by comparing the XOR of the hashes of all permanent
             // values. With XOR, the order of the writes is irrelevant.
             self.permanent_values_hash ^= new.entry_hash;
+            self.live_counts.add(new.entry);
         } else if let Some(deadline) = new.value_deadline() {
             self.add_to_deadline_index(deadline, new.entry);
         }
@@ -195,6 +201,7 @@ impl LwwMap {
         // The index sorts by deadline and then by key. It has no use for the entry's value, so we
         // leave out a large value rather than keep it in memory.
         self.live_by_deadline.insert((deadline, EntryByKey(entry.without_large_value())));
+        self.live_counts.add(entry);
 
         // The deadline may have passed already.
         self.expire_values();
@@ -211,6 +218,7 @@ impl LwwMap {
             // We keep the XOR of the hashes of all permanent values (those without a deadline).
             // XOR is its own inverse, so applying this entry's hash again takes it back out.
             self.permanent_values_hash ^= old.entry_hash;
+            self.live_counts.remove(old.entry);
         } else if let Some(deadline) = old.value_deadline() {
             self.remove_from_deadline_indexes(deadline, old.entry);
         }
@@ -220,7 +228,9 @@ impl LwwMap {
         // Both indexes sort by deadline and then by key. The entry is in one of them, depending on
         // whether it has expired yet, so we simply remove it from both.
         let index_item = (deadline, EntryByKey(entry.clone()));
-        self.live_by_deadline.remove(&index_item);
+        if self.live_by_deadline.remove(&index_item).is_some() {
+            self.live_counts.remove(entry);
+        }
         self.expired_by_deadline.remove(&index_item);
     }
 
@@ -233,7 +243,10 @@ impl LwwMap {
     /// Sets the clock back. The caller hides the values that have expired and are still stored.
     pub(super) fn set_back(&mut self, now: UnixMillis) {
         self.expiry_clock = now;
-        self.live_by_deadline.extend(std::mem::take(&mut self.expired_by_deadline));
+        for (deadline, entry) in std::mem::take(&mut self.expired_by_deadline) {
+            self.live_counts.add(&entry.0);
+            self.live_by_deadline.insert((deadline, entry));
+        }
         self.expire_values();
     }
 
@@ -243,6 +256,7 @@ impl LwwMap {
             && deadline <= self.expiry_clock
         {
             self.live_by_deadline.remove_min();
+            self.live_counts.remove(&entry.0);
             self.expired_by_deadline.insert((deadline, entry));
         }
 
@@ -300,17 +314,33 @@ impl LwwMap {
             .filter(move |entry| entry.is_visible(now))
     }
 
-    /// Returns the entries of a keyspace whose keys follow `after`, also deleted and expired ones.
+    /// Returns the entries of a keyspace in the order of their keys, also deleted and expired ones.
     #[cfg(feature = "node")]
-    pub(crate) fn keyspace_after<'a>(
+    pub(super) fn keyspace<'a>(
         &'a self,
         keyspace: &str,
-        after: &[u8],
-    ) -> impl DoubleEndedIterator<Item = &'a Entry> + use<'a> {
-        let start = [keyspace.as_bytes(), b"\0", after].concat();
+    ) -> impl Iterator<Item = &'a Entry> + use<'a> {
+        let start = [keyspace.as_bytes(), b"\0"].concat();
         let end = [keyspace.as_bytes(), b"\x01"].concat();
         let bounds = (Bound::Excluded(&start[..]), Bound::Excluded(&end[..]));
         self.by_key.range::<_, [u8]>(bounds).map(|indexed| self.full_entry(indexed))
+    }
+
+    /// Returns the number of values in a keyspace that have not expired, without visiting them.
+    #[must_use]
+    pub fn live_count(&self, keyspace: &str, now: UnixMillis) -> usize {
+        let count = self.live_counts.get(keyspace);
+        if count == 0 {
+            return 0;
+        }
+        // Some values may have expired since the map's clock last advanced.
+        let due = self.live_by_deadline.iter().take_while(|(deadline, _)| *deadline <= now);
+        count - due.filter(|(_, entry)| keyspace_of(&entry.0) == keyspace.as_bytes()).count()
+    }
+
+    /// Returns the keyspaces that have a value which has not expired by the map's clock.
+    pub fn keyspaces(&self) -> impl Iterator<Item = &str> {
+        self.live_counts.keyspaces()
     }
 
     /// Returns all entries, sorted by key.
@@ -469,6 +499,33 @@ mod tests {
     use crate::core::types::value::{Encoded, Value};
 
     const CLOCK_BOUND_MS: u64 = 5_000;
+
+    #[test]
+    fn live_count_equals_the_number_of_visible_entries() {
+        let value = Encoded::new(&Value::from(1)).unwrap();
+        let mut map = LwwMap::new(3);
+        let mut now = UnixMillis(100);
+        for step in 1..5_000 {
+            let random = xxhash_rust::xxh3::xxh3_64(&u64::to_le_bytes(step));
+            let key = key(format!("{}", random % 5));
+            let stamp = stamp(author(1), step);
+            let deadline = UnixMillis(now.0 - 2 + random / 64 % 12);
+            match random / 8 % 8 {
+                0 => _ = map.merge(&Entry::put(&key, stamp, step, &value, None)),
+                1 | 2 => _ = map.merge(&Entry::put(&key, stamp, step, &value, Some(deadline))),
+                3 => _ = map.merge(&Entry::delete(&key, stamp, step)),
+                4 => map.advance(now),
+                5 => {
+                    now.0 -= 2;
+                    map.set_back(now);
+                }
+                _ => now.0 += 2,
+            }
+            let visible = map.iter().filter(|entry| entry.is_visible(now)).count();
+            assert_eq!(map.live_count(key.keyspace(), now), visible, "step {step}");
+            assert_eq!(map.live_count("other", now), 0);
+        }
+    }
 
     #[test]
     fn deleted_replaced_and_expired_values_are_freed() {

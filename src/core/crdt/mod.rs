@@ -82,7 +82,7 @@ mod write_index;
 
 pub use entry::{Entry, ValueMetadata};
 #[cfg(feature = "node")]
-pub(crate) use left_behind::{LeftBehind, PutRefusal};
+pub(crate) use left_behind::{LeftBehind, MoveState};
 pub use lww::{KeyState, LwwMap, MergeResult};
 pub use message::{
     Body, Envelope, ExchangeData, ExchangeId, ExchangeQuery, ExchangeRequest, ExchangeResponse,

@@ -23,6 +23,11 @@ pub(crate) enum CopyState {
 
 #[cfg(feature = "node")]
 impl CopyState {
+    /// Returns true if the replica in this state has no data yet, and is about to get it.
+    pub fn is_joining(&self, replica: &Replica) -> bool {
+        *self == Self::Copying && replica.check_readable() == Err(ReplicaRejection::NotJoined)
+    }
+
     /// Returns true if the node is ready, given that a Raft majority has responded.
     pub fn is_ready(&self, is_sole_voter: bool) -> bool {
         match self {

@@ -98,6 +98,8 @@ pub struct ClientOptions {
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<SharedState>,
+    /// True if requests to a CRDT replica also reach the entries that a store has left behind.
+    is_for_operator: bool,
 }
 
 /// Callbacks for each command and read of a client, for example to record them for a
@@ -280,7 +282,7 @@ impl Client {
             next_request_id: AtomicU64::new(1),
             announced: Arc::default(),
         };
-        Self { shared: Arc::new(shared) }
+        Self { shared: Arc::new(shared), is_for_operator: false }
     }
 
     /// Executes a command on the cluster. The command writes keys, or opens a client session.

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::{Client, response_to_error};
+use super::{Client, CompletedRequest, failed_read_error, response_to_error};
 use crate::core::crdt::VisibleValue;
 use crate::core::gossip::ReplicaKind;
 use crate::core::kv::{KeyPage, QualifiedKey};
@@ -16,6 +16,12 @@ use crate::core::types::value::Encoded;
 use crate::network::protocol::{ClientRequest, ClientResponse, ReplicaRequest, ReplicaWriteResult};
 
 impl Client {
+    /// Returns a client that may read, move and drop the entries that a store has left in its other replica.
+    #[must_use]
+    pub fn for_operator(&self) -> Self {
+        Self { is_for_operator: true, ..self.clone() }
+    }
+
     /// Reads a key from the CRDT replica of the connected node.
     ///
     /// Returns None if the key is absent, or has expired by that node's clock.
@@ -29,8 +35,7 @@ impl Client {
         key: QualifiedKey,
         timeout: Duration,
     ) -> Result<Option<VisibleValue>> {
-        let request = ClientRequest::Replica(kind, ReplicaRequest::Get(key));
-        match self.read_only_request(request, timeout).await? {
+        match self.read_replica(kind, ReplicaRequest::Get(key), timeout).await? {
             ClientResponse::ReplicaEntry(entry) => Ok(entry),
             response => Err(response_to_error(response)),
         }
@@ -46,8 +51,7 @@ impl Client {
         key: QualifiedKey,
         timeout: Duration,
     ) -> Result<bool> {
-        let request = ClientRequest::Replica(kind, ReplicaRequest::Has(key));
-        match self.read_only_request(request, timeout).await? {
+        match self.read_replica(kind, ReplicaRequest::Has(key), timeout).await? {
             ClientResponse::Has(is_present) => Ok(is_present),
             response => Err(response_to_error(response)),
         }
@@ -64,8 +68,7 @@ impl Client {
         query: ListQuery,
         timeout: Duration,
     ) -> Result<KeyPage<VisibleValue>> {
-        let request = ClientRequest::Replica(kind, ReplicaRequest::Page(keyspace, query));
-        match self.read_only_request(request, timeout).await? {
+        match self.read_replica(kind, ReplicaRequest::Page(keyspace, query), timeout).await? {
             ClientResponse::ReplicaPage(page) => Ok(page),
             response => Err(response_to_error(response)),
         }
@@ -106,6 +109,40 @@ impl Client {
         self.write_replica(kind, ReplicaRequest::Delete(key), timeout).await
     }
 
+    async fn read_replica(
+        &self,
+        kind: ReplicaKind,
+        request: ReplicaRequest,
+        timeout: Duration,
+    ) -> Result<ClientResponse> {
+        let completed = self.ask_replica(kind, request, timeout).await;
+        completed.result.map_err(|failure| failed_read_error(&failure))
+    }
+
+    /// Sends a request, and repeats it as an operator's if the node refuses it because of old entries.
+    ///
+    /// Nodes of 0.1.3 do not know the requests of operators, and never refuse for that reason.
+    async fn ask_replica(
+        &self,
+        kind: ReplicaKind,
+        request: ReplicaRequest,
+        timeout: Duration,
+    ) -> CompletedRequest {
+        let mut repeated = self.is_for_operator.then(|| request.clone());
+        let mut request = request;
+        loop {
+            let completed = self.request(ClientRequest::Replica(kind, request), timeout).await;
+            let Ok(ClientResponse::Error(error)) = &completed.result else { return completed };
+            let has_old_entries = error.detail("reason") == Some(&"old_data".into());
+            match repeated.take() {
+                Some(refused) if has_old_entries => {
+                    request = ReplicaRequest::OfOperator(Box::new(refused));
+                }
+                _ => return completed,
+            }
+        }
+    }
+
     /// Sends a write to the CRDT replica of the connected node.
     ///
     /// On failure, the error's outcome shows whether the write may still have taken effect.
@@ -115,7 +152,7 @@ impl Client {
         request: ReplicaRequest,
         timeout: Duration,
     ) -> Result<ReplicaWriteResult> {
-        match self.request(ClientRequest::Replica(kind, request), timeout).await.result {
+        match self.ask_replica(kind, request, timeout).await.result {
             Ok(ClientResponse::ReplicaWritten(written)) => Ok(written),
             // The node rejected the write, so its outcome is "no effect".
             Ok(ClientResponse::Error(error)) => Err(error.with_outcome(Outcome::None)),

@@ -58,7 +58,8 @@ impl Replicas {
     pub async fn wait_until_ready(&self, timeout: Duration) {
         if let ClusterAccess::Node(node) = &self.access {
             // Ignore a timeout: the first request then reports why the replica is not ready.
-            _ = tokio::time::timeout(timeout, node.crdt().until_readable(self.kind)).await;
+            let readable = node.crdt().until_store_is_readable(self.kind, self.keyspace.as_str());
+            _ = tokio::time::timeout(timeout, readable).await;
         }
     }
 
@@ -160,9 +161,9 @@ impl Replicas {
     ///
     /// # Errors
     /// `INVALID` if the call is for the durable replica but the cluster keeps the keyspace in the
-    /// volatile one, or the other way round.
+    /// volatile one, or the other way round. Also `INVALID` while both have entries in the keyspace.
     fn local_replicas<'a>(&self, node: &'a NodeHandle) -> Result<&'a CrdtHandle> {
-        node.crdt().check_durability(self.kind, self.keyspace.as_str())?;
+        replica_requests::check_call(node.crdt(), self.kind, self.keyspace.as_str())?;
         Ok(node.crdt())
     }
 

@@ -61,6 +61,7 @@ mod membership;
 mod metadata;
 mod metrics;
 mod namespace_settings;
+mod old_entries;
 mod options;
 mod owned_task;
 mod presence;

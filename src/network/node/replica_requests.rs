@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 
-use super::replica_driver::{CrdtHandle, mixed_data_error, old_data_error, rejection_error};
-use crate::core::crdt::{PutRefusal, Replica, VisibleValue, WriteResult};
+use super::old_entries::{move_state_error, old_data_error, unused_replica_error};
+use super::replica_driver::{CrdtHandle, rejection_error};
+use crate::core::crdt::{LeftBehind, Replica, VisibleValue, WriteResult};
 use crate::core::gossip::ReplicaKind;
 use crate::core::kv::{KeyPage, PageQuery, QualifiedKey};
 use crate::core::raft::{Failure, FailureReason};
@@ -62,58 +63,84 @@ async fn execute(
     request: ReplicaRequest,
     timeout: Duration,
 ) -> Result<ClientResponse> {
-    // `check_durability` rejects requests to the wrong replica (durable or volatile). Entries left
-    // there by an earlier configuration stay readable, so reads check only if they find nothing.
-    match request {
-        ReplicaRequest::Get(key) => {
-            let entry = get(replicas, kind, &key)?;
-            if entry.is_none() {
-                replicas.check_durability(kind, key.keyspace())?;
-            }
-            Ok(ClientResponse::ReplicaEntry(entry))
+    let request = match request {
+        ReplicaRequest::OfOperator(request) => {
+            check_request_of_operator(replicas, kind, &request).await?;
+            *request
         }
-        ReplicaRequest::Has(key) => {
-            let is_present = has(replicas, kind, &key)?;
-            if !is_present {
-                replicas.check_durability(kind, key.keyspace())?;
-            }
-            Ok(ClientResponse::Has(is_present))
+        request => {
+            check_call(replicas, kind, request.keyspace())?;
+            request
         }
+    };
+    Ok(match request {
+        ReplicaRequest::Get(key) => ClientResponse::ReplicaEntry(get(replicas, kind, &key)?),
+        ReplicaRequest::Has(key) => ClientResponse::Has(has(replicas, kind, &key)?),
         ReplicaRequest::Page(keyspace, query) => {
-            let is_first_page = query.after.is_empty();
             let filter = None::<fn(&str) -> bool>;
-            let page = read_page(replicas, kind, keyspace.clone(), query, filter).await?;
-            if is_first_page && page.items.is_empty() {
-                replicas.check_durability(kind, keyspace.as_str())?;
-            }
-            Ok(ClientResponse::ReplicaPage(page))
+            ClientResponse::ReplicaPage(read_page(replicas, kind, keyspace, query, filter).await?)
         }
         ReplicaRequest::Put { key, value, ttl } => {
-            replicas.check_durability(kind, key.keyspace())?;
             // The value is a slice of the received frame. Copy it, to free the frame.
             let written = put(replicas, kind, key, value.detached(), ttl, timeout).await?;
-            Ok(ClientResponse::ReplicaWritten(written))
+            ClientResponse::ReplicaWritten(written)
         }
         ReplicaRequest::Delete(key) => {
-            // In the wrong replica, only a key that is present can be deleted.
-            if let Err(error) = replicas.check_durability(kind, key.keyspace()) {
-                let is_present = has(replicas, kind, &key).unwrap_or(false);
-                if !is_present {
-                    return Err(error);
-                }
-            }
-            Ok(ClientResponse::ReplicaWritten(delete(replicas, kind, key, timeout).await?))
+            ClientResponse::ReplicaWritten(delete(replicas, kind, key, timeout).await?)
         }
+        ReplicaRequest::OfOperator(_) => unreachable!("the decoder accepts no nested request"),
+    })
+}
+
+/// Checks that a store uses the replica `kind`, and has no entries in the other one.
+pub(crate) fn check_call(replicas: &CrdtHandle, kind: ReplicaKind, namespace: &str) -> Result<()> {
+    if let Err(wrong_setting) = replicas.check_durability(kind, namespace) {
+        // A replica that is still joining would hide the old entries from an operator.
+        let live_count = |replica: &Replica| replica.map().live_count(namespace, replicas.wall());
+        return match replicas.with_replica(kind, live_count)? {
+            0 => Err(wrong_setting),
+            _ => Err(unused_replica_error(kind, namespace)),
+        };
+    }
+    match replicas.left_behind(kind, namespace)? {
+        Some(left) => Err(old_data_error(kind, namespace, &left)),
+        None => Ok(()),
     }
 }
 
-/// Fails while the entries of a namespace are still in the other replica.
-fn check_old_data(replicas: &CrdtHandle, kind: ReplicaKind, namespace: &str) -> Result<()> {
-    let refusal = replicas.with_left_behind(kind, namespace, |_| old_data_error(kind, namespace));
-    refusal.map_or(Ok(()), Err)
+/// Admits what an operator needs to move or drop the entries that a store has left behind.
+async fn check_request_of_operator(
+    replicas: &CrdtHandle,
+    kind: ReplicaKind,
+    request: &ReplicaRequest,
+) -> Result<()> {
+    let namespace = request.keyspace();
+    if let Err(wrong_setting) = replicas.check_durability(kind, namespace) {
+        // The old entries can be read and deleted, but must not grow.
+        let is_put = matches!(request, ReplicaRequest::Put { .. });
+        return if is_put { Err(wrong_setting) } else { Ok(()) };
+    }
+    let Some(left) = replicas.left_behind(kind, namespace)? else { return Ok(()) };
+    let is_copy = match request {
+        ReplicaRequest::Put { key, value, .. } => left.has(key, value),
+        // `plimsoll copy` verifies each entry that it has written.
+        ReplicaRequest::Get(key) => {
+            get(replicas, kind, key)?.is_some_and(|found| left.has(key, &found.value))
+        }
+        ReplicaRequest::Page(..) => return Err(compare_replicas(kind, namespace, left).await),
+        _ => false,
+    };
+    if is_copy { Ok(()) } else { Err(old_data_error(kind, namespace, &left)) }
 }
 
-/// Writes a value. A store that has left entries behind accepts only their copies.
+/// Returns the error that tells how far a move has come. The comparison would stall the async runtime.
+async fn compare_replicas(kind: ReplicaKind, namespace: &str, left: LeftBehind) -> Error {
+    let namespace = namespace.to_owned();
+    let compared = spawn_blocking(move || move_state_error(kind, &namespace, &left)).await;
+    compared.unwrap_or_else(|error| Error::internal(format!("the comparison failed: {error}")))
+}
+
+/// Writes a value. Like the following functions, it relies on an earlier [`check_call`].
 pub(crate) async fn put(
     replicas: &CrdtHandle,
     kind: ReplicaKind,
@@ -122,15 +149,6 @@ pub(crate) async fn put(
     ttl: Option<Ttl>,
     timeout: Duration,
 ) -> Result<ReplicaWriteResult> {
-    let namespace = key.keyspace();
-    let checked = replicas.with_left_behind(kind, namespace, |old| old.check_put(&key, &value));
-    if let Some(Err(refusal)) = checked {
-        let error = match refusal {
-            PutRefusal::IsNoCopy => old_data_error(kind, namespace),
-            PutRefusal::StoreHasOwnEntries => mixed_data_error(kind, namespace),
-        };
-        return Err(error.with_outcome(Outcome::None));
-    }
     Ok(to_client_result(&replicas.put(kind, key, value, ttl, timeout).await?))
 }
 
@@ -141,8 +159,6 @@ pub(crate) async fn delete(
     key: QualifiedKey,
     timeout: Duration,
 ) -> Result<ReplicaWriteResult> {
-    check_old_data(replicas, kind, key.keyspace())
-        .map_err(|error| error.with_outcome(Outcome::None))?;
     Ok(to_client_result(&replicas.delete(kind, key, timeout).await?))
 }
 
@@ -153,20 +169,11 @@ pub(crate) fn get(
     key: &QualifiedKey,
 ) -> Result<Option<VisibleValue>> {
     let look_up = |replica: &Replica| replica.visible_value(key, replicas.wall());
-    let found = replicas.with_replica(kind, look_up)?.map_err(rejection_error)?;
-    // `plimsoll copy` verifies each entry that it has written.
-    let is_copy = replicas.with_left_behind(kind, key.keyspace(), |old| {
-        found.as_ref().is_some_and(|found| old.has(key, &found.value))
-    });
-    if is_copy == Some(false) {
-        return Err(old_data_error(kind, key.keyspace()));
-    }
-    Ok(found)
+    replicas.with_replica(kind, look_up)?.map_err(rejection_error)
 }
 
 /// Returns true if a key is present.
 pub(crate) fn has(replicas: &CrdtHandle, kind: ReplicaKind, key: &QualifiedKey) -> Result<bool> {
-    check_old_data(replicas, kind, key.keyspace())?;
     let is_present = |replica: &Replica| Ok(replica.get(key, replicas.wall())?.is_some());
     replicas.with_replica(kind, is_present)?.map_err(rejection_error)
 }
@@ -179,7 +186,6 @@ pub(crate) async fn read_page(
     query: ListQuery,
     filter: Option<impl Fn(&str) -> bool + Send + 'static>,
 ) -> Result<KeyPage<VisibleValue>> {
-    check_old_data(replicas, kind, keyspace.as_str())?;
     let replica = replicas.replica(kind).await?;
     let now = replicas.wall(); // The wall-clock time, which decides which keys have expired.
 

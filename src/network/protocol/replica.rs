@@ -21,6 +21,7 @@ const HAS_KEY: u8 = 1;
 const PAGE: u8 = 2;
 const PUT: u8 = 3;
 const DELETE: u8 = 4;
+const OF_OPERATOR: u8 = 5;
 
 /// Minimum encoded size of a key with its value, in bytes.
 const ENTRY_BYTES_MIN: usize = 17;
@@ -38,6 +39,8 @@ pub enum ReplicaRequest {
     Put { key: QualifiedKey, value: Encoded, ttl: Option<Ttl> },
     /// Request to delete a key.
     Delete(QualifiedKey),
+    /// One of the other requests, from an operator who handles the entries that a store has left behind.
+    OfOperator(Box<Self>),
 }
 
 /// Result of a write to a CRDT replica: the version and expiry time of the new entry.
@@ -54,7 +57,22 @@ pub struct ReplicaWriteResult {
 
 impl ReplicaRequest {
     pub const fn is_write(&self) -> bool {
-        matches!(self, Self::Put { .. } | Self::Delete(_))
+        match self {
+            Self::Get(_) | Self::Has(_) | Self::Page(..) => false,
+            Self::Put { .. } | Self::Delete(_) => true,
+            Self::OfOperator(request) => request.is_write(),
+        }
+    }
+
+    /// Returns the keyspace that the request concerns.
+    pub fn keyspace(&self) -> &str {
+        match self {
+            Self::Get(key) | Self::Has(key) | Self::Put { key, .. } | Self::Delete(key) => {
+                key.keyspace()
+            }
+            Self::Page(keyspace, _) => keyspace.as_str(),
+            Self::OfOperator(request) => request.keyspace(),
+        }
     }
 
     /// Encodes the kind of the target replica (volatile or durable), and then the request.
@@ -63,7 +81,15 @@ impl ReplicaRequest {
             ReplicaKind::Volatile => VOLATILE,
             ReplicaKind::Durable => DURABLE,
         });
+        self.encode_operation(writer);
+    }
+
+    fn encode_operation(&self, writer: &mut Writer) {
         match self {
+            Self::OfOperator(request) => {
+                writer.byte(OF_OPERATOR);
+                request.encode_operation(writer);
+            }
             Self::Get(key) => {
                 writer.byte(GET);
                 encode_key(writer, key);
@@ -97,6 +123,17 @@ impl ReplicaRequest {
         };
 
         let request = match reader.byte("a request type")? {
+            OF_OPERATOR => {
+                let request_type = reader.byte("a request type")?;
+                Self::OfOperator(Box::new(Self::decode_operation(request_type, reader)?))
+            }
+            request_type => Self::decode_operation(request_type, reader)?,
+        };
+        Ok((kind, request))
+    }
+
+    fn decode_operation(request_type: u8, reader: &mut Reader) -> Decoded<Self> {
+        Ok(match request_type {
             GET => Self::Get(decode_key(reader)?),
             HAS_KEY => Self::Has(decode_key(reader)?),
             PAGE => {
@@ -111,8 +148,7 @@ impl ReplicaRequest {
             }
             DELETE => Self::Delete(decode_key(reader)?),
             _ => return Err(reader.expected("a request type")),
-        };
-        Ok((kind, request))
+        })
     }
 }
 

@@ -100,6 +100,7 @@ fn client_frames() -> Vec<(&'static str, ClientFrame)> {
     let to_replica = |kind, replica_request| request(ClientRequest::Replica(kind, replica_request));
     let replica_page = ReplicaRequest::Page(keyspace(), query.clone());
     let replica_put = |ttl| ReplicaRequest::Put { key: key("k"), value: value(), ttl };
+    let get_of_operator = ReplicaRequest::OfOperator(Box::new(ReplicaRequest::Get(key("k"))));
     let changes = vec![
         MemberChange::AddLearner(member(0xd4)),
         MemberChange::Promote(RaftId(0xe5)),
@@ -136,6 +137,7 @@ fn client_frames() -> Vec<(&'static str, ClientFrame)> {
             to_replica(ReplicaKind::Volatile, replica_put(Ttl::from_ms(500).unwrap())),
         ),
         (UNDOCUMENTED, to_replica(ReplicaKind::Durable, replica_put(None))),
+        ("get of operator", to_replica(ReplicaKind::Volatile, get_of_operator)),
         ("delete in replica", to_replica(ReplicaKind::Volatile, ReplicaRequest::Delete(key("k")))),
     ]
 }

@@ -102,6 +102,9 @@ const LISTED_STORES_MAX: usize = 50;
 pub struct Plimsoll {
     shared: Arc<SharedEngine>,
     actor: Arc<Actor>,
+    /// True for the command line, whose names of CRDT replicas also reach what a store has left behind.
+    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has replicas"))]
+    is_for_operator: bool,
 }
 
 /// The part of an engine that all actors share.
@@ -139,7 +142,11 @@ impl Plimsoll {
                 resources: Resources::new(Arc::new(config), role),
                 is_closed: RwLock::new(false),
             };
-            let engine = Self { shared: Arc::new(shared), actor: Arc::new(Actor::anonymous()) };
+            let engine = Self {
+                shared: Arc::new(shared),
+                actor: Arc::new(Actor::anonymous()),
+                is_for_operator: false,
+            };
             for entry in engine.config().entries().iter().filter(|entry| entry.auto_start()) {
                 match engine.shared.resources.start(entry).await {
                     Ok(()) => {}
@@ -163,7 +170,13 @@ impl Plimsoll {
     /// [`StoreHandle`], or a Lua state in which the engine is installed.
     #[must_use]
     pub fn as_actor(&self, actor: Actor) -> Self {
-        Self { shared: Arc::clone(&self.shared), actor: Arc::new(actor) }
+        Self { actor: Arc::new(actor), ..self.clone() }
+    }
+
+    /// Returns the same engine for an operator, who may move the entries of a CRDT store between its replicas.
+    #[cfg(feature = "cli")]
+    pub(crate) fn for_operator(&self) -> Self {
+        Self { is_for_operator: true, ..self.clone() }
     }
 
     /// Returns the actor that uses the engine.

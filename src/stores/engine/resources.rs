@@ -156,7 +156,9 @@ impl Resources {
         kind: Kind,
     ) -> Result<Arc<dyn Store>> {
         let node = Arc::clone(&self.node.as_ref().ok_or_else(|| no_cluster_error(entry))?.node);
-        ReplicatedStore { node, keyspace: keyspace.clone(), kind }.open(entry.auto_start()).await
+        let store =
+            ReplicatedStore { node, keyspace: keyspace.clone(), kind, is_for_operator: false };
+        store.open(entry.auto_start()).await
     }
 
     /// Returns the error for a replicated store in a build that can't run a node.

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use super::args::{DeleteArgs, Target};
 use super::open_store::OpenStore;
 use super::{Exit, kv, output};
-use crate::core::kv_api::{Cursor, Query};
+use crate::core::kv_api::{Cursor, Namespace, Query};
 use crate::core::types::entry::{Key, ListQuery, Operation, OperationResult};
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::{PAGE_ITEMS_MAX, TRANSACTION_OPERATIONS_MAX};
@@ -26,16 +26,17 @@ pub async fn delete_prefix(args: &DeleteArgs, prefix: Vec<u8>) -> Result<Exit> {
             "the prefix is empty, which means every key; add --yes to delete them all",
         ));
     }
-    let target = OpenTarget::open(args).await?;
+    let opened = OpenTarget::open(args).await?;
+    let target = opened.keys();
     let first_page = target.page(&prefix, None).await?;
     let must_ask = !args.yes && can_ask && !first_page.keys.is_empty();
     if must_ask && !output::confirm(&question(args, &prefix, &first_page)) {
-        target.close().await;
+        opened.close().await;
         return Ok(Exit::Negative);
     }
     let mut deleted = 0;
     let result = target.delete_pages(&prefix, first_page, &mut deleted).await;
-    target.close().await;
+    opened.close().await;
     let s = if deleted == 1 { "" } else { "s" };
     match result {
         Err(error) => {
@@ -46,6 +47,12 @@ pub async fn delete_prefix(args: &DeleteArgs, prefix: Vec<u8>) -> Result<Exit> {
         Ok(()) => output::line(&format!("deleted {deleted} key{s}")),
     }
     Ok(Exit::Done)
+}
+
+/// Deletes all keys of a store.
+pub(super) async fn delete_all(store: &StoreHandle) -> Result<()> {
+    let keys = Keys::OfStore(store);
+    keys.delete_pages(b"", keys.page(b"", None).await?, &mut 0).await
 }
 
 fn question(args: &DeleteArgs, prefix: &[u8], page: &Page) -> String {
@@ -87,20 +94,42 @@ impl OpenTarget {
         }
     }
 
+    fn keys(&self) -> Keys<'_> {
+        match self {
+            Self::Store(opened) => Keys::OfStore(&opened.store),
+            Self::Namespace(opened) => Keys::OfNamespace(&opened.namespace),
+        }
+    }
+
+    async fn close(self) {
+        match self {
+            Self::Store(opened) => opened.close().await,
+            Self::Namespace(opened) => opened.close().await,
+        }
+    }
+}
+
+/// The keys of a store or a namespace.
+enum Keys<'a> {
+    OfStore(&'a StoreHandle),
+    OfNamespace(&'a Namespace),
+}
+
+impl Keys<'_> {
     /// Returns a page of the keys with a prefix. With `after`, the page starts after that key.
     async fn page(&self, prefix: &[u8], after: Option<&Bytes>) -> Result<Page> {
         match self {
-            Self::Store(opened) => {
+            Self::OfStore(store) => {
                 let after = after.map(|key| key.to_vec()).unwrap_or_default();
                 let query = ListQuery::new().prefix(prefix).after(after).limit(PAGE_ITEMS_MAX);
-                let page = opened.store.list(&query.without_values()).await?;
+                let page = store.list(&query.without_values()).await?;
                 let key = |key: &Key| Bytes::copy_from_slice(key.as_str().as_bytes());
                 let keys = page.items.iter().map(|entry| key(&entry.key)).collect();
                 Ok(Page { keys, has_more: page.has_more })
             }
-            Self::Namespace(opened) => {
+            Self::OfNamespace(namespace) => {
                 let query = Query::new().prefix(prefix.to_vec()).cursor(after.map(Cursor::after));
-                let page = opened.namespace.list(&query).await?;
+                let page = namespace.list(&query).await?;
                 let has_more = !page.is_complete();
                 Ok(Page { keys: page.keys.into_iter().map(|row| row.name).collect(), has_more })
             }
@@ -120,30 +149,23 @@ impl OpenTarget {
     /// Deletes keys in the fastest way that the target supports. Adds their number to `deleted`.
     async fn delete(&self, keys: &[Bytes], deleted: &mut usize) -> Result<()> {
         match self {
-            Self::Store(opened) if opened.store.info()?.transact => {
-                delete_in_transactions(&opened.store, keys, deleted).await
+            Self::OfStore(store) if store.info()?.transact => {
+                delete_in_transactions(store, keys, deleted).await
             }
-            Self::Store(opened) => {
+            Self::OfStore(store) => {
                 let deletions = keys.iter().map(|key| {
-                    let (store, key) = (opened.store.clone(), Key::from_bytes(key));
+                    let (store, key) = (StoreHandle::clone(store), Key::from_bytes(key));
                     async move { store.delete(key?.as_str(), None).await }
                 });
                 run_concurrently(deletions, deleted).await
             }
-            Self::Namespace(opened) => {
+            Self::OfNamespace(namespace) => {
                 let deletions = keys.iter().map(|key| {
-                    let (namespace, key) = (opened.namespace.clone(), key.clone());
+                    let (namespace, key) = (Namespace::clone(namespace), key.clone());
                     async move { namespace.delete(&key).await.map(|()| true) }
                 });
                 run_concurrently(deletions, deleted).await
             }
-        }
-    }
-
-    async fn close(self) {
-        match self {
-            Self::Store(opened) => opened.close().await,
-            Self::Namespace(opened) => opened.close().await,
         }
     }
 }

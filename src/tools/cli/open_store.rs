@@ -111,7 +111,7 @@ impl OpenStore {
 /// An unknown store is an `INVALID` error (exit code 2), so that scripts can tell it from an absent
 /// key (exit code 1).
 pub async fn open_store(engine: &Plimsoll, id: &str) -> Result<StoreHandle, Error> {
-    let error = match engine.store(id).await {
+    let error = match engine.for_operator().store(id).await {
         Err(error) if error.kind() == ErrorKind::NotFound => error,
         opened => return opened,
     };
@@ -146,6 +146,11 @@ async fn warn_of_namesake(engine: Plimsoll, name: String) -> Option<()> {
         engine.stores(StoreKind::Durable, &StoresQuery::Named(namespace.into())).await.ok()?;
     let is_own = |row: &StoreRow| row.kind == kind && row.namespace == namespace;
     if rows.iter().any(|row| is_own(row) && !row.id.is_empty()) {
+        return None;
+    }
+    // Only an operator who moves or drops the old entries of a store gets at its other replica.
+    let is_twin = |row: &StoreRow| row.namespace == namespace && row.kind != StoreKind::Raft;
+    if kind != StoreKind::Raft && rows.iter().any(|row| is_twin(row) && !row.id.is_empty()) {
         return None;
     }
     let has_name =

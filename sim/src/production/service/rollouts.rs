@@ -53,8 +53,6 @@ struct Run<'a> {
     crdt_keys: Vec<String>,
     /// Setting `durable` of the one configured CRDT store, for the nodes that start from now on.
     setting: Option<ReplicaKind>,
-    /// Number of entries in that store.
-    moved_count: usize,
 }
 
 pub async fn run(cluster: &mut Cluster) -> Checked {
@@ -68,7 +66,6 @@ pub async fn run(cluster: &mut Cluster) -> Checked {
         raft_keys: Arc::default(),
         crdt_keys: Vec::new(),
         setting: None,
-        moved_count: 0,
     };
     run.start_together().await?;
 

@@ -42,7 +42,7 @@ pub(crate) const ROLLOUT_LOSES_NOTHING: Promise = Promise {
 
 pub(crate) const CHANGED_SETTING_HIDES_NOTHING: Promise = Promise {
     name: "a changed setting hides nothing",
-    sentence: "after a change of `durable`, a CRDT store refuses calls until it has all its entries, and \
+    sentence: "after a change of `durable`, a CRDT store refuses calls until its old entries are gone, and \
                a move that is given up loses none",
 };
 

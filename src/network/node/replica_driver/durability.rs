@@ -13,6 +13,9 @@
 //! starts during a partition. Without an earlier decision, a tie means durable; a node that was
 //! added to a cluster follows the others.
 //!
+//! A node saves a changed decision only when the store serves in its new replica. Until then, it
+//! does not know whether entries are left in the old one, and checks that again after each start.
+//!
 //! The setting of a member counts as its *vote*, but there is no election: a node that starts for
 //! the first time uses its own settings until it hears other members. A node with very many
 //! namespaces publishes only the first settings, and does not check the other namespaces.
@@ -26,6 +29,7 @@ use crate::core::types::keyspace::Keyspace;
 use crate::network::node::namespace_settings::{
     NameHash, PackedSetting, hash_name, pack, published_settings, unpack, unpublished_namespaces,
 };
+use crate::network::node::old_entries::{setting_of, store_name};
 use crate::network::protocol::DurabilityConflict;
 
 #[cfg(test)]
@@ -67,8 +71,8 @@ struct Decision {
     votes: Votes,
     /// Chosen way to store the data: on disk (durable) or only in memory (volatile).
     chosen_kind: ReplicaKind,
-    /// True if the choice between disk and memory is saved, so that it survives a restart.
-    is_saved: bool,
+    /// The choice that survives a restart, if any. It lags while the store does not serve yet.
+    saved_kind: Option<ReplicaKind>,
 }
 
 /// The durability (durable or volatile) that each member has configured for one CRDT namespace.
@@ -146,10 +150,7 @@ impl MemberSettings<'_> {
     /// Returns this node's earlier choice for a CRDT namespace: durable (on disk) or volatile (in
     /// memory). Returns None if no choice was saved.
     fn earlier_decision(&self, name_hash: NameHash) -> Option<ReplicaKind> {
-        let is_saved = |durability: &ReplicaKind| {
-            self.earlier_decisions.contains(&pack(name_hash, *durability))
-        };
-        [ReplicaKind::Durable, ReplicaKind::Volatile].into_iter().find(is_saved)
+        decision_in(self.earlier_decisions, name_hash)
     }
 
     /// Chooses whether a new CRDT namespace is stored on disk (durable) or in memory (volatile).
@@ -169,6 +170,11 @@ impl MemberSettings<'_> {
         // choose the durable replica, because it doesn't lose data in a restart.
         winner_so_far(votes).unwrap_or(ReplicaKind::Durable)
     }
+}
+
+fn decision_in(decisions: &BTreeSet<PackedSetting>, name_hash: NameHash) -> Option<ReplicaKind> {
+    let is_chosen = |kind: &ReplicaKind| decisions.contains(&pack(name_hash, *kind));
+    [ReplicaKind::Durable, ReplicaKind::Volatile].into_iter().find(is_chosen)
 }
 
 /// Returns the storage mode (durable or volatile) that most of the members heard so far have voted
@@ -196,12 +202,12 @@ fn certain_winner(votes: &Votes, outstanding_votes: usize) -> Option<ReplicaKind
 impl Decision {
     /// Creates a decision on where to store a namespace. The decision survives a restart.
     const fn persistent(chosen_kind: ReplicaKind, votes: Votes) -> Self {
-        Self { votes, chosen_kind, is_saved: true }
+        Self { votes, chosen_kind, saved_kind: Some(chosen_kind) }
     }
 
     /// Creates a decision on where to store a namespace. The decision is forgotten at a restart.
     const fn until_restart(chosen_kind: ReplicaKind, votes: Votes) -> Self {
-        Self { votes, chosen_kind, is_saved: false }
+        Self { votes, chosen_kind, saved_kind: None }
     }
 
     fn members_voting_against(&self, kind: ReplicaKind) -> BTreeSet<MemberId> {
@@ -214,8 +220,41 @@ impl DurabilityDecisions {
     /// Encodes this node's choice (on disk or in memory) for each CRDT namespace, so that the
     /// choices can be saved. Omits choices that need not survive a restart.
     pub fn decisions_to_save(&self) -> BTreeSet<PackedSetting> {
-        let decisions = self.by_namespace.iter().filter(|(_, decision)| decision.is_saved);
-        decisions.map(|(name_hash, decision)| pack(*name_hash, decision.chosen_kind)).collect()
+        let decisions = self.by_namespace.iter();
+        decisions.filter_map(|(name_hash, it)| Some(pack(*name_hash, it.saved_kind?))).collect()
+    }
+
+    /// Keeps the `saved` choice for each of this node's stores that can't serve in its new replica yet.
+    ///
+    /// Returns true if there is such a store.
+    pub fn delay_saving<'a>(
+        &mut self,
+        own_namespaces: impl Iterator<Item = &'a Keyspace>,
+        saved: &BTreeSet<PackedSetting>,
+        can_serve: impl Fn(ReplicaKind, &str) -> bool,
+    ) -> bool {
+        let mut is_any_delayed = false;
+        for namespace in own_namespaces.map(Keyspace::as_str) {
+            let name_hash = hash_name(namespace);
+            let Some(decision) = self.by_namespace.get_mut(&name_hash) else { continue };
+            let earlier = decision_in(saved, name_hash);
+            if decision.saved_kind != earlier && !can_serve(decision.chosen_kind, namespace) {
+                decision.saved_kind = earlier;
+                is_any_delayed = true;
+            }
+        }
+        is_any_delayed
+    }
+
+    /// Returns true if this node has saved that a namespace serves in this replica.
+    pub fn has_served(&self, kind: ReplicaKind, namespace: &str) -> bool {
+        self.decision_for(namespace).is_some_and(|decision| decision.saved_kind == Some(kind))
+    }
+
+    /// Returns true if this node has saved that for each namespace that has chosen this replica.
+    pub fn have_all_served(&self, kind: ReplicaKind) -> bool {
+        let mut decisions = self.by_namespace.values();
+        decisions.all(|decision| decision.chosen_kind != kind || decision.saved_kind == Some(kind))
     }
 
     /// Checks that a request agrees with the cluster on whether a namespace is stored on disk.
@@ -270,66 +309,18 @@ impl DurabilityDecisions {
     }
 }
 
-/// Returns the error for a call on a namespace whose entries are still in the other replica.
-pub(in crate::network::node) fn old_data_error(kind: ReplicaKind, namespace: &str) -> Error {
-    let old = store_name(kind.other(), namespace);
-    let new = store_name(kind, namespace);
-    let setting = setting_of(kind);
-    let message = format!(
-        "the namespace {namespace} now has {setting}, but has entries in {old}; while its nodes \
-         run, move them with `plimsoll copy {old} {new}`, or drop them with `plimsoll delete \
-         {old} --prefix '' --yes`, each with --cluster or --folder; they are outdated only if the \
-         store has been used with {setting} since they were copied"
-    );
-    Error::invalid(message).with_detail("reason", "old_data")
-}
-
-/// Returns the error for the copy of an old entry into a store that has other entries too.
-pub(in crate::network::node) fn mixed_data_error(kind: ReplicaKind, namespace: &str) -> Error {
-    let old = store_name(kind.other(), namespace);
-    let new = store_name(kind, namespace);
-    let former_setting = setting_of(kind.other());
-    let message = format!(
-        "{new} has entries that differ from those in {old}, and a copy would mix them; if the \
-         entries in {old} are outdated or an unfinished copy, drop them with `plimsoll delete \
-         {old} --prefix '' --yes`; if those in {new} are outdated, return to {former_setting}, \
-         drop them with `plimsoll delete {new} --prefix '' --yes`, and change the setting again"
-    );
-    Error::invalid(message).with_detail("reason", "old_data")
-}
-
-/// Returns the name under which the command line finds a namespace in a replica.
-fn store_name(kind: ReplicaKind, namespace: &str) -> String {
-    match kind {
-        ReplicaKind::Durable => format!("crdt-durable:{namespace}"),
-        ReplicaKind::Volatile => format!("crdt:{namespace}"),
-    }
-}
-
-const fn setting_of(kind: ReplicaKind) -> &'static str {
-    match kind {
-        ReplicaKind::Durable => "durable: true",
-        ReplicaKind::Volatile => "durable: false",
-    }
-}
-
 /// Returns the error for a request that disagrees with the cluster on whether a namespace is stored
 /// on disk.
 fn wrong_durability_error(kind_in_cluster: ReplicaKind, namespace: &str) -> Error {
     // The caller has configured the opposite of what the cluster uses.
-    let (cluster_setting, caller_setting) = match kind_in_cluster {
-        ReplicaKind::Durable => ("durable: true", "durable: false"),
-        ReplicaKind::Volatile => ("durable: false", "durable: true"),
-    };
+    let cluster_setting = setting_of(kind_in_cluster);
+    let caller_setting = setting_of(kind_in_cluster.other());
     let problem = format!(
         "the namespace {namespace} has {cluster_setting} in this cluster, and {caller_setting} here"
     );
 
     // Suggest how to match the cluster: in a configuration file, and on the command line.
-    let cli_name = match kind_in_cluster {
-        ReplicaKind::Durable => format!("crdt-durable:{namespace}"),
-        ReplicaKind::Volatile => format!("crdt:{namespace}"),
-    };
+    let cli_name = store_name(kind_in_cluster, namespace);
     let fix = format!("write the same in all configurations, and {cli_name} on the command line");
     Error::invalid(format!("{problem}; {fix}")).with_detail("reason", "durable")
 }

@@ -1,14 +1,14 @@
 //! Handle of the CRDT replicas. It sends writes to the background task that runs the replicas, and
 //! reads from copies that this task publishes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-use super::durability::{DurabilityDecisions, old_data_error};
+use super::durability::DurabilityDecisions;
 use super::gossip_queue::GossipSender;
 use super::writes::{Refusal, Write, WriteAction};
 use super::{ClusterMembers, REPLICA_KINDS, RemovalHandle};
@@ -27,6 +27,7 @@ use crate::core::types::value::Encoded;
 use crate::network::node::driver_inbox::StatusAsker;
 use crate::network::node::format::FormatPhase;
 use crate::network::node::health::Health;
+use crate::network::node::old_entries::old_data_error;
 use crate::network::protocol::{CrdtStatus, MemberStatus, time_left};
 
 /// Handle through which a program uses the CRDT replicas of a running node. Clones refer to the
@@ -73,6 +74,8 @@ pub(in crate::network::node) struct PublishedReplicas {
     pub durability: Arc<DurabilityDecisions>,
     /// State of each replica, in the order of [`REPLICA_KINDS`].
     pub copy_states: [CopyState; 2],
+    /// The replicas that have no data yet, and are about to get it.
+    pub joining: BTreeSet<ReplicaKind>,
     pub is_leaving: bool,
     /// Reason why the replicas have stopped. None while they run.
     pub stop_reason: Option<String>,
@@ -85,6 +88,15 @@ impl PublishedReplicas {
         // A replica rejects reads until it has received the data of the other nodes.
         replica.check_readable()?;
         Ok(replica)
+    }
+
+    /// Returns true while the node can't know yet whether a store has left entries in the other replica.
+    ///
+    /// A store that has served on this node does not wait, so a durable one stays available after a restart.
+    fn waits_for_other_replica(&self, kind: ReplicaKind, namespace: &str) -> bool {
+        self.joining.contains(&kind.other())
+            && self.durability.has_chosen(kind, namespace)
+            && !self.durability.has_served(kind, namespace)
     }
 }
 
@@ -309,14 +321,17 @@ impl CrdtHandle {
     /// Fails while a durable store waits for its entries in the volatile replica, which a backup would lack.
     pub(crate) fn check_no_durable_store_waits(&self) -> Result<()> {
         let kind = ReplicaKind::Durable;
-        let copies = self.published.borrow();
-        let Ok(new) = copies.readable_replica(kind) else { return Ok(()) };
-        let Some(old) = copies.replicas.get(&kind.other()) else { return Ok(()) };
-        let has_chosen = |namespace: &str| copies.durability.has_chosen(kind, namespace);
-        match LeftBehind::find_keyspace(old.map(), new.map(), has_chosen, self.wall()) {
-            Some(namespace) => Err(old_data_error(kind, &namespace)),
-            None => Ok(()),
+        let copies = self.published.borrow().clone();
+        if copies.joining.contains(&kind.other()) && !copies.durability.have_all_served(kind) {
+            return Err(rejection_error(ReplicaRejection::NotJoined));
         }
+        let Some(old) = copies.replicas.get(&kind.other()) else { return Ok(()) };
+        for namespace in old.map().keyspaces() {
+            if let Some(left) = self.left_behind(kind, namespace)? {
+                return Err(old_data_error(kind, namespace, &left));
+            }
+        }
+        Ok(())
     }
 
     /// Calls `read` on a CRDT replica, without copying the replica. Fails in the same cases as
@@ -357,21 +372,36 @@ impl CrdtHandle {
         self.published.borrow().durability.check(kind, namespace)
     }
 
-    /// Calls `read` if a namespace has left entries in the other replica, and so refuses calls.
-    pub(in crate::network::node) fn with_left_behind<T>(
+    /// Returns the entries that the store in the replica `kind` has left in the other one, if any.
+    ///
+    /// # Errors
+    /// Fails with `UNAVAILABLE` while the node fetches the other replica to find that out.
+    pub(in crate::network::node) fn left_behind(
         &self,
         kind: ReplicaKind,
         namespace: &str,
-        read: impl FnOnce(&LeftBehind<'_>) -> T,
-    ) -> Option<T> {
+    ) -> Result<Option<LeftBehind>> {
         let copies = self.published.borrow();
         // Without a configuration, the two kinds of a namespace are two stores.
         if !copies.durability.has_chosen(kind, namespace) {
-            return None;
+            return Ok(None);
         }
-        let new = copies.readable_replica(kind).ok()?;
-        let old = copies.replicas.get(&kind.other())?;
-        LeftBehind::find(old.map(), new.map(), namespace, self.wall()).as_ref().map(read)
+        // The call itself reports why its replica can't be read.
+        let Some(new) = copies.replicas.get(&kind) else { return Ok(None) };
+        if copies.waits_for_other_replica(kind, namespace) && new.check_readable().is_ok() {
+            return Err(rejection_error(ReplicaRejection::NotJoined));
+        }
+        let Some(old) = copies.replicas.get(&kind.other()) else { return Ok(None) };
+        Ok(LeftBehind::find(old.map(), new.map(), namespace, self.wall()))
+    }
+
+    /// Waits until the store of a namespace can be read, or would wait in vain.
+    pub(crate) async fn until_store_is_readable(&self, kind: ReplicaKind, namespace: &str) {
+        self.until_readable(kind).await;
+        let has_ended = |copies: &PublishedReplicas| {
+            !copies.waits_for_other_replica(kind, namespace) || copies.stop_reason.is_some()
+        };
+        _ = self.published.clone().wait_for(has_ended).await;
     }
 
     /// Waits until a replica can be read. Also returns if the node has stopped, was removed or has no replicas.

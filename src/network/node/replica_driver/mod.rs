@@ -53,7 +53,6 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use disk::ReplicaDisk;
-pub(super) use durability::{mixed_data_error, old_data_error};
 use gossip_queue::GossipReceiver;
 pub use handle::CrdtHandle;
 pub(crate) use handle::rejection_error;

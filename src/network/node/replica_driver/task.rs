@@ -17,6 +17,7 @@ mod quota;
 mod status;
 mod stop;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
@@ -31,10 +32,11 @@ use super::writes::{PendingWrites, Refusal};
 use super::{Context, TaskChannels};
 use crate::core::crdt::MemberId;
 use crate::core::gossip::folder::{DiskEvent, Progress};
-use crate::core::gossip::{Node, Peer};
+use crate::core::gossip::{Node, Peer, ReplicaKind};
 use crate::core::types::clock::Now;
 use crate::core::types::limits::{CRDT_INBOX_MAX, crossed, limit};
 use crate::network::node::driver_inbox;
+use crate::network::node::namespace_settings::PackedSetting;
 use crate::network::node::receipts::Traffic;
 
 /// Maximum number of client requests that the CRDT replicas handle in one batch.
@@ -57,6 +59,10 @@ pub(super) struct ReplicaDriver {
     writes: PendingWrites,
     /// Records for each CRDT namespace whether the cluster stores it on disk or only in memory.
     durability: Arc<DurabilityDecisions>,
+    /// The decisions that a tie keeps, also those that are not saved yet. None until the first decision.
+    final_decisions: Option<BTreeSet<PackedSetting>>,
+    /// The replicas that were joining at the last of those decisions.
+    joining: BTreeSet<ReplicaKind>,
     logger: EventLogger,
     warned: quota::Warned,
     /// Time for which this task has run without a long pause, on the monotonic clock.
@@ -90,6 +96,8 @@ impl ReplicaDriver {
             disk,
             writes: PendingWrites::new(simulation_observer),
             durability: Arc::new(DurabilityDecisions::default()),
+            final_decisions: None,
+            joining: super::REPLICA_KINDS.into(),
             logger: EventLogger::new(options.name.clone()),
             warned: quota::Warned::default(),
             awake_ms: context.monotonic_ms()..context.monotonic_ms(),
@@ -154,6 +162,10 @@ impl ReplicaDriver {
         self.decide_durability();
         loop {
             self.report_quota();
+            // A store may begin to serve when a replica has joined, and its setting is saved at that moment.
+            if self.joining != self.joining_replicas() {
+                self.decide_durability();
+            }
             self.process_output();
             // Other members would ignore its next writes as duplicates.
             if super::REPLICA_KINDS

@@ -35,7 +35,8 @@ impl Plimsoll {
         let node = Arc::clone(&self.shared.resources.node()?.node);
         let kind = if is_replica { Kind::Crdt { durable: true } } else { Kind::Raft };
         // The source of any keyspace has all of them.
-        let store = ReplicatedStore { node, keyspace: Keyspace::new("backup")?, kind };
+        let keyspace = Keyspace::new("backup")?;
+        let store = ReplicatedStore { node, keyspace, kind, is_for_operator: false };
         store.clone().open(false).await?;
         let read = |source| async move {
             let part = backup_part(source, is_replica).await;

@@ -28,6 +28,7 @@ use crate::core::types::entry::{
 use crate::core::types::error::{Cause, Error, ErrorKind, Outcome, Result};
 use crate::core::types::keyspace::Keyspace;
 use crate::core::types::value::{Shape, Value};
+use crate::network::cluster::ClusterAccess;
 use crate::network::node::{SavedMachine, read_machine, read_replica};
 use crate::stores::store::warning::warn_caller;
 use crate::stores::store::{
@@ -44,6 +45,8 @@ pub(super) struct ReplicatedStore {
     pub node: Arc<SupervisedNode>,
     pub keyspace: Keyspace,
     pub kind: Kind,
+    /// True if an operator has named a CRDT replica, and so may read, move and drop what a store has left there.
+    pub is_for_operator: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -143,8 +146,7 @@ impl ReplicatedStore {
         let saved = self.node.saved_replica.get_or_load(move |files| read_replica(files, options));
         // Damage to those files is no concern of a volatile store.
         let Ok(Some(replica)) = saved.await else { return false };
-        let now = RawWallClock.now().max(replica.map().expiry_clock());
-        replica.map().keyspace_after(self.keyspace.as_str(), b"").any(|entry| entry.is_visible(now))
+        replica.map().live_count(self.keyspace.as_str(), RawWallClock.now()) > 0
     }
 
     fn reads_after_removal(&self) -> bool {
@@ -222,7 +224,13 @@ impl ReplicatedStore {
         let Kind::Crdt { durable } = self.kind else {
             return Box::new(RaftStore::new(Arc::clone(session), keyspace));
         };
-        let store = CrdtStore::new(session.access().clone(), keyspace, durable);
+        let access = match session.access() {
+            ClusterAccess::Client(client) if self.is_for_operator => {
+                ClusterAccess::Client(client.for_operator())
+            }
+            access => access.clone(),
+        };
+        let store = CrdtStore::new(access, keyspace, durable);
         if let Some(time) = route.running.as_ref().and_then(|node| node.time_to_get_ready()) {
             boxed(store.wait_until_ready(time)).await;
         }

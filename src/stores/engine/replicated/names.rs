@@ -35,7 +35,7 @@ impl ReplicatedStore {
             StoreKind::Raft => Kind::Raft,
             _ => Kind::Crdt { durable: kind == StoreKind::Durable },
         };
-        Self { node: Arc::clone(node), keyspace, kind }
+        Self { node: Arc::clone(node), keyspace, kind, is_for_operator: false }
     }
 }
 
@@ -46,7 +46,11 @@ impl Plimsoll {
         name: &str,
     ) -> Result<ReplicatedStore> {
         let (kind, keyspace) = self.resolve_name(name).await?;
-        Ok(ReplicatedStore::of_kind(&self.shared.resources.node()?.node, kind, keyspace))
+        let mut store =
+            ReplicatedStore::of_kind(&self.shared.resources.node()?.node, kind, keyspace);
+        // An id stands for the setting of one node, which may differ from that of the cluster.
+        store.is_for_operator = self.is_for_operator && StoreKind::split(name).is_some();
+        Ok(store)
     }
 
     /// Only the first use of an id asks a node.

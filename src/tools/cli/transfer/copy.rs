@@ -12,9 +12,11 @@
 //! If a copy stops early, the user can continue from the cursor that the command printed last on standard
 //! error. Each entry is written completely or not at all, and copying an entry twice does no harm.
 
+use futures_util::future::join_all;
+
 use super::endpoint::{ConvertedEntry, Endpoint, Item, Opened, TargetClock};
 use super::entries;
-use super::old_entries::{finish_move, is_absent_from_old_replica, waits_for_old_data};
+use super::old_entries::{Move, waits_for_old_data};
 use super::tokens::raise_tokens;
 use crate::core::types::clock::{Clock, UnixMillis};
 use crate::core::types::error::{Error, ErrorKind, Result};
@@ -35,20 +37,19 @@ pub async fn copy(args: CopyArgs) -> Result<Exit> {
         target: opened.open_endpoint(&args.to).await?,
         clock: TargetClock::default(),
         is_dry_run: args.dry_run,
-        target_has_waited: false,
         progress: Progress { cursor, ..Progress::default() },
     };
     if !args.dry_run {
         copy.target.warn_if_in_memory(&opened.engine).await;
     }
-    let mut result = copy.run(args.prefix.as_encoded_bytes()).await;
-    if opened.are_twins() && copy.progress.copied == 0 {
-        result = result.map_err(|error| explain_failed_move(error, &args, &mut copy.progress));
+    let mut moved = None;
+    if let Some(twin) = opened.twin_of_source().await? {
+        moved = Move::find(&args, &copy.source, &twin).await?;
+        copy.target = twin;
     }
-    // A store that has waited serves only after its last entry, whatever options each run had.
-    let has_all = copy.target_has_waited || (args.prefix.is_empty() && args.after.is_empty());
-    if result.is_ok() && has_all && opened.are_twins() && !args.dry_run {
-        result = finish_move(&args.from, &copy.source, &copy.target).await;
+    let mut result = copy.run(args.prefix.as_encoded_bytes()).await;
+    if let Some(moved) = moved.filter(|_| result.is_ok() && !args.dry_run) {
+        result = moved.finish(&args).await;
         if result.is_err() {
             // No entry is left to copy, so the report must not offer to resume.
             copy.progress.cursor.clear();
@@ -59,20 +60,6 @@ pub async fn copy(args: CopyArgs) -> Result<Exit> {
     }
     opened.close().await;
     copy.report(&args, result)
-}
-
-/// Explains why the move of a store's old entries has not even begun.
-fn explain_failed_move(error: Error, args: &CopyArgs, progress: &mut Progress) -> Error {
-    if waits_for_old_data(&error) && !args.after.is_empty() {
-        progress.cursor.clear();
-        return error.context("earlier entries are missing, so start again without --after");
-    }
-    // An error of the target has the key before it, and gives a cursor to skip.
-    if is_absent_from_old_replica(&error) && progress.skip_cursor.is_none() {
-        let CopyArgs { from, to, .. } = args;
-        return Error::invalid(format!("the store uses {to}, and {from} has no entries to move"));
-    }
-    error
 }
 
 /// Rejects a copy that would read its own writes.
@@ -99,9 +86,13 @@ struct Copy {
     target: Endpoint,
     clock: TargetClock,
     is_dry_run: bool,
-    /// True if the target is a CRDT store that has refused calls until it gets its old entries.
-    target_has_waited: bool,
     progress: Progress,
+}
+
+/// What has become of one entry.
+enum Copied {
+    Written { replaces: bool },
+    Expired,
 }
 
 /// Progress of a copy.
@@ -127,10 +118,46 @@ impl Copy {
             if !std::mem::take(&mut is_first_page) {
                 output::progress(&self.progress.message(self.is_dry_run));
             }
-            for item in items {
-                let copied = self.copy_item(&item).await;
-                let cursor = self.source.cursor_after(&item.key);
-                if let Err(error) = copied {
+            for items in items.chunks(self.target.concurrent_copies()) {
+                self.copy_items(items).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies entries at the same time, and advances the cursor up to the first one that fails.
+    async fn copy_items(&mut self, items: &[Item]) -> Result<()> {
+        // Nothing is written behind an entry that the target can't store.
+        let mut conversions = Vec::new();
+        for item in items {
+            let converted = match self.clock.has_expired(item, &self.target).await {
+                Ok(true) => Ok(None),
+                Ok(false) => self.target.convert(item).map(Some),
+                Err(error) => Err(error),
+            };
+            let has_failed = converted.is_err();
+            conversions.push(converted);
+            if has_failed {
+                break;
+            }
+        }
+        let copies =
+            items.iter().zip(conversions).map(async |(item, converted)| match converted? {
+                Some(converted) => self.copy_item(item, &converted).await,
+                None => Ok(Copied::Expired),
+            });
+        let results = join_all(copies).await;
+
+        for (item, result) in items.iter().zip(results) {
+            let cursor = self.source.cursor_after(&item.key);
+            match result {
+                Ok(Copied::Expired) => self.progress.expired += 1,
+                Ok(Copied::Written { replaces }) => {
+                    self.progress.copied += 1;
+                    self.progress.expiring += usize::from(item.expires_at.is_some());
+                    self.progress.replaced += usize::from(replaces);
+                }
+                Err(error) => {
                     // If the target can't store the entry, offer the user a cursor that skips the
                     // entry.
                     if error.kind() == ErrorKind::Invalid && !waits_for_old_data(&error) {
@@ -139,47 +166,32 @@ impl Copy {
                     let key = Value::from(&item.key[..]);
                     return Err(error.context(format_args!("key {key:?}")));
                 }
-                self.progress.cursor = cursor;
             }
+            self.progress.cursor = cursor;
         }
         Ok(())
     }
 
-    async fn copy_item(&mut self, item: &Item) -> Result<()> {
-        if self.clock.has_expired(item, &self.target).await? {
-            self.progress.expired += 1;
-            return Ok(());
-        }
-        let converted = self.target.convert(item)?;
+    async fn copy_item(&self, item: &Item, converted: &ConvertedEntry) -> Result<Copied> {
         // A dry run also reads the entry, because this checks the key by the rules of the target.
-        let replaces = self.read_target(&converted).await?.is_some();
+        let replaces = self.read_target(converted).await?.is_some();
         if !self.is_dry_run {
-            self.target.write(std::slice::from_ref(&converted)).await?;
-            self.verify(&converted, item.expires_at).await?;
+            self.target.write(std::slice::from_ref(converted)).await?;
+            self.verify(converted, item.expires_at).await?;
         }
-        self.progress.copied += 1;
-        self.progress.expiring += usize::from(item.expires_at.is_some());
-        self.progress.replaced += usize::from(replaces);
-        Ok(())
+        Ok(Copied::Written { replaces })
     }
 
-    async fn read_target(&mut self, entry: &ConvertedEntry) -> Result<Option<Item>> {
+    async fn read_target(&self, entry: &ConvertedEntry) -> Result<Option<Item>> {
         match self.target.read(entry).await {
             // A CRDT store whose setting `durable` has changed reports an absent key in this way.
-            Err(error) if waits_for_old_data(&error) => {
-                self.target_has_waited = true;
-                Ok(None)
-            }
+            Err(error) if waits_for_old_data(&error) => Ok(None),
             found => found,
         }
     }
 
     /// Reads back an entry, and returns an error if it differs from the written one.
-    async fn verify(
-        &mut self,
-        written: &ConvertedEntry,
-        expires_at: Option<UnixMillis>,
-    ) -> Result<()> {
+    async fn verify(&self, written: &ConvertedEntry, expires_at: Option<UnixMillis>) -> Result<()> {
         let Some(found) = self.read_target(written).await? else {
             // The entry may have expired since the write.
             return match expires_at {

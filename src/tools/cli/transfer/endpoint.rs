@@ -16,7 +16,7 @@ use crate::stores::config::Config;
 use crate::stores::engine::Plimsoll;
 use crate::stores::store::{Backend, RawWallClock, Scan, StoreHandle};
 use crate::tools::cli::args::{LocationArgs, Target};
-use crate::tools::cli::open_store::{OpenStore, check_cluster};
+use crate::tools::cli::open_store::{OpenStore, check_cluster, open_store};
 use crate::tools::cli::{kv, namespaces, open, output};
 
 /// Resources that the command closes at its end.
@@ -74,13 +74,18 @@ impl<'a> Opened<'a> {
         Ok(Endpoint::Store(store))
     }
 
-    /// Returns true if the two stores are the volatile and the durable replica of one CRDT namespace.
-    pub fn are_twins(&self) -> bool {
-        let [source, target] = &self.stores[..] else { return false };
-        let (Some((from, source)), Some((to, target))) = (&source.place, &target.place) else {
-            return false;
+    /// Returns the target under the name of its replica, if the source is the other replica of its CRDT namespace.
+    pub async fn twin_of_source(&self) -> Result<Option<Endpoint>> {
+        let [source, target] = &self.stores[..] else { return Ok(None) };
+        let (Some((from, namespace)), Some((to, same))) = (&source.place, &target.place) else {
+            return Ok(None);
         };
-        source == target && ![from, to].contains(&&StoreKind::Raft)
+        if namespace != same || [from, to].contains(&&StoreKind::Raft) {
+            return Ok(None);
+        }
+        // With the connection of the source, both are on one node, which knows at once what the other has.
+        let name = format!("{}{namespace}", to.prefix());
+        Ok(Some(Endpoint::Store(open_store(&source.engine, &name).await?)))
     }
 
     pub async fn close(self) {
@@ -313,6 +318,15 @@ impl Endpoint {
                 Ok(namespace.get(key).await?.map(|record| Item::from_record(key, record)))
             }
             _ => unreachable!("the entry was converted for another kind of endpoint"),
+        }
+    }
+
+    /// Returns how many entries `copy` writes at the same time.
+    pub fn concurrent_copies(&self) -> usize {
+        match self {
+            // A CRDT store may refuse calls until the copy ends, and syncs concurrent writes together.
+            Self::Store(store) if store.backend() == Backend::KvCrdt => 128,
+            _ => 1,
         }
     }
 

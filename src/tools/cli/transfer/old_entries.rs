@@ -1,69 +1,125 @@
-//! Ends the `copy` that moves the entries of a CRDT store whose setting `durable` has changed.
+//! Begins and ends the `copy` that moves the entries of a CRDT store whose setting `durable` has changed.
 //!
-//! The old entries have to go, or the store would refuse calls again when it loses its last keys.
+//! The store refuses calls until its old entries are gone. `core::crdt::left_behind` has the rule.
 
-use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
 
 use super::endpoint::Endpoint;
-use super::entries;
-use crate::core::types::entry::{Key, ListQuery};
+use crate::core::types::entry::ListQuery;
 use crate::core::types::error::{Error, Result};
-use crate::tools::cli::args::Target;
+use crate::core::types::value::Value;
+use crate::stores::store::StoreHandle;
+use crate::tools::cli::args::CopyArgs;
+use crate::tools::cli::delete::delete_all;
 use crate::tools::cli::output;
+
+/// Time in which the deletions reach the node that serves the store, if that is another one.
+const SPREAD_TIME: Duration = Duration::from_secs(10);
+
+/// A store that refuses calls, and the replica in which it has left its entries.
+pub(super) struct Move {
+    old: StoreHandle,
+    new: StoreHandle,
+}
+
+/// What a store answers to an operator.
+#[derive(PartialEq, Eq)]
+enum State {
+    Serves,
+    LacksEntries,
+    HasAllEntries,
+}
+
+impl Move {
+    /// Returns None if the two replicas of a namespace are independent stores, as without a configuration.
+    ///
+    /// Fails if the copy would mix the old entries with others.
+    pub async fn find(
+        args: &CopyArgs,
+        source: &Endpoint,
+        target: &Endpoint,
+    ) -> Result<Option<Self>> {
+        let (Endpoint::Store(old), Endpoint::Store(new)) = (source, target) else {
+            return Ok(None);
+        };
+        let found = Self { old: old.clone(), new: new.clone() };
+        if found.state().await? != State::Serves {
+            return Ok(Some(found));
+        }
+        match first_key(old).await {
+            Err(error) if reason_of(&error) == Some("durable") => {
+                let CopyArgs { from, to, .. } = args;
+                Err(Error::invalid(format!(
+                    "the store uses {to}, and {from} has no entries to move"
+                )))
+            }
+            listed => listed.map(|()| None),
+        }
+    }
+
+    async fn state(&self) -> Result<State> {
+        let Err(error) = first_key(&self.new).await else { return Ok(State::Serves) };
+        match reason_of(&error) {
+            Some("old_data") => Ok(State::LacksEntries),
+            Some("old_data_copied") => Ok(State::HasAllEntries),
+            _ => Err(error),
+        }
+    }
+
+    /// Deletes the old entries if the store has them all.
+    pub async fn finish(&self, args: &CopyArgs) -> Result<()> {
+        let CopyArgs { from, to, .. } = args;
+        match self.state().await? {
+            // The old entries have expired meanwhile.
+            State::Serves => return Ok(()),
+            State::HasAllEntries => {}
+            State::LacksEntries => {
+                let why = match args.prefix.is_empty() && args.after.is_empty() {
+                    true => "they have changed, so stop all writes and run the command again",
+                    false => "copy the others too",
+                };
+                return Err(Error::invalid(format!(
+                    "{to} refuses calls until it has all entries of {from}; {why}, or drop what is \
+                     left with `plimsoll delete {from} --prefix '' --yes`"
+                )));
+            }
+        }
+
+        output::progress(&format!("{to} has all entries; deleting them from {from}"));
+        match delete_all(&self.old).await {
+            // The last entries have expired meanwhile.
+            Err(error) if reason_of(&error) == Some("durable") => {}
+            Err(error) => {
+                let problem = "the copy is complete, but old entries remain; run the command again";
+                return Err(error.context(problem));
+            }
+            Ok(()) => {}
+        }
+
+        let deadline = Instant::now() + SPREAD_TIME;
+        while self.state().await? != State::Serves {
+            if Instant::now() > deadline {
+                return Err(Error::invalid(format!(
+                    "{from} still has entries; stop all writes, and run the command again"
+                )));
+            }
+            sleep(SPREAD_TIME / 100).await;
+        }
+        Ok(())
+    }
+}
 
 /// Returns true for the error of a store that refuses calls until it has its old entries.
 pub(super) fn waits_for_old_data(error: &Error) -> bool {
-    error.detail("reason") == Some(&"old_data".into())
+    reason_of(error) == Some("old_data")
 }
 
-/// Returns true for the error with which the replica that a store does not use reports an absent key.
-pub(super) fn is_absent_from_old_replica(error: &Error) -> bool {
-    error.detail("reason") == Some(&"durable".into())
+fn reason_of(error: &Error) -> Option<&str> {
+    error.detail("reason").and_then(Value::as_str)
 }
 
-/// Deletes all entries from one replica of a namespace, if its store uses the other and serves.
-pub(super) async fn finish_move(from: &Target, source: &Endpoint, target: &Endpoint) -> Result<()> {
-    let (Endpoint::Store(old), Endpoint::Store(new)) = (source, target) else { return Ok(()) };
-    // No key has this prefix. Without a configuration, the two replicas are independent stores.
-    match old.list(&ListQuery::new().prefix(&b"\xff"[..])).await {
-        Err(error) if is_absent_from_old_replica(&error) => {}
-        listed => return listed.map(drop),
-    }
-    match new.list(&ListQuery::new().limit(1).without_values()).await {
-        // A copy with `--prefix` has brought only some of the entries.
-        Err(error) if waits_for_old_data(&error) => return Ok(()),
-        listed => listed?,
-    };
-
-    let keys = match keys_of(source).await {
-        // All old entries have expired.
-        Err(error) if is_absent_from_old_replica(&error) => return Ok(()),
-        keys => keys?,
-    };
-    output::progress(&format!(
-        "the store serves again; deleting {} from its old place (if that is interrupted, drop the \
-         rest with `plimsoll delete {from} --prefix '' --yes` instead of copying them again)",
-        entries(keys.len())
-    ));
-    // In this order, what an interruption leaves looks like an unfinished copy, not like a whole store.
-    for key in keys.iter().rev() {
-        match old.delete(key.as_str(), None).await {
-            // The entry has expired meanwhile.
-            Err(error) if is_absent_from_old_replica(&error) => {}
-            Err(error) => return Err(error.context("the copy is complete, but old entries remain")),
-            Ok(_) => {}
-        }
-    }
-    Ok(())
-}
-
-async fn keys_of(endpoint: &Endpoint) -> Result<BTreeSet<Key>> {
-    let mut keys = BTreeSet::new();
-    let mut pages = endpoint.pages(b"", b"").await?;
-    while let Some(items) = pages.next().await? {
-        for item in items {
-            keys.insert(Key::from_bytes(&item.key)?);
-        }
-    }
-    Ok(keys)
+async fn first_key(store: &StoreHandle) -> Result<()> {
+    store.list(&ListQuery::new().limit(1).without_values()).await.map(drop)
 }

@@ -1,48 +1,72 @@
 //! The operator changes the setting `durable` of a CRDT store, and moves its entries as `plimsoll copy` does.
 //!
-//! The copy stops at a random entry, and a node may restart there. The operator then completes the
-//! move, or returns to the former setting and drops the copies. At no time may the store serve only some of its entries.
+//! The copy and the deletion of the old entries each stop at a random point, where a node may restart.
+//! The operator completes the move, or returns to the former setting and drops the copies. In other
+//! runs, the store begins beside outdated entries, such as the copy of 0.1.3 left behind.
 //!
-//! Sometimes the operator keeps the old entries, as the copy of 0.1.3 did, and later moves the store back.
+//! After each step, programs with either setting list the store on every node. Each gets an error, or
+//! exactly the current entries.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use madsim::time::sleep;
-use plimsoll::entry::ListQuery;
+use plimsoll::clock::Clock as _;
+use plimsoll::entry::{Entry, ListQuery, PutOptions, Ttl};
 use plimsoll::error::Result;
 use plimsoll::gossip::ReplicaKind;
+use plimsoll::store::{StoreHandle, WallClock};
 use plimsoll::value::Value;
 
-use super::{Rollout, Run};
+use super::{Rollout, Run, START_TIME};
+use crate::production::proxy::Link;
 use crate::production::runtime::now;
 use crate::production::service::cluster::Checked;
-use crate::promises::CHANGED_SETTING_HIDES_NOTHING;
+use crate::promises::{CHANGED_SETTING_HIDES_NOTHING, Violation};
 
 pub const NAMESPACE: &str = "moved";
-const VALUE_BYTES: u64 = 10;
+
+/// Prefix of the keys that expire at some time during the run. The checks ignore them.
+const FLEETING: &str = "fleeting";
 
 /// Time in which all nodes hear of a write or of a setting.
 const SPREAD_TIME: Duration = Duration::from_secs(40);
 
+/// The value of each key that lasts.
+type Entries = BTreeMap<String, Value>;
+
 /// What a store answers to a listing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 enum Answer {
-    Entries(usize),
-    WaitsForOldData,
-    /// Any other error, which ends by itself.
-    Failure,
+    Serves(Entries),
+    /// The `reason` of the error, or else its message.
+    Refuses(String),
 }
 
 impl Answer {
-    fn of(result: &Result<usize>) -> Self {
-        match result {
-            Ok(count) => Self::Entries(*count),
-            Err(error) if error.detail("reason") == Some(&"old_data".into()) => {
-                Self::WaitsForOldData
+    fn of(listed: Result<Vec<Entry>>) -> Self {
+        match listed {
+            Ok(entries) => Self::Serves(
+                (entries.into_iter().filter(is_lasting))
+                    .map(|entry| (entry.key.as_str().to_owned(), entry.value))
+                    .collect(),
+            ),
+            Err(error) => {
+                let reason = error.detail("reason").and_then(Value::as_str);
+                Self::refusal(reason.unwrap_or(error.message()))
             }
-            Err(_) => Self::Failure,
         }
     }
+
+    fn refusal(reason: &str) -> Self {
+        Self::Refuses(reason.to_owned())
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Who {
+    Program,
+    Operator,
 }
 
 impl Run<'_> {
@@ -50,158 +74,298 @@ impl Run<'_> {
         use ReplicaKind::{Durable, Volatile};
         let (old, new) = self.cluster.rng.pick(&[(Durable, Volatile), (Volatile, Durable)]);
         self.cluster.journal.note_plan(&format!("a {} store changes its setting", old.as_str()));
-        let keys = Vec::from_iter((0..self.cluster.rng.between(2, 6)).map(|n| format!("key-{n}")));
-        self.moved_count = keys.len();
-        let all = Answer::Entries(keys.len());
-        self.write(old, &keys).await?;
-        self.until_all_answer(old, all).await?;
-
-        self.roll_out_setting(new).await?;
-        self.until_all_answer(new, Answer::WaitsForOldData).await?;
-
-        let copied = self.cluster.rng.below(keys.len() as u64) as usize;
-        self.write(new, &keys[..copied]).await?;
-        if self.cluster.rng.percent(50) {
-            let node = self.cluster.rng.pick(&self.cluster.running());
-            self.replace(node, Rollout::Restart).await?;
+        let key_count = self.cluster.rng.between(2, 12);
+        let entries = Entries::from_iter((0..key_count).map(|n| (format!("key-{n}"), "x".into())));
+        if self.cluster.rng.percent(40) {
+            return self.change_beside_leftovers(old, new, entries).await;
         }
-        self.expect_refusals(new).await?;
 
-        if self.cluster.rng.percent(30) {
-            // A kill may have taken the copies that no other node had yet.
-            self.write(new, &keys[..copied]).await?;
+        self.write(old, &entries).await?;
+        self.roll_out_setting(old, None).await?;
+        self.until_all_answer(old, &Answer::Serves(entries.clone())).await?;
+
+        self.roll_out_setting(new, Some(&entries)).await?;
+        self.expect_refusals(new, &entries).await?;
+        let copy_count = self.copy(old, new, 50).await?;
+        if copy_count > 0 && self.cluster.rng.percent(30) {
+            // The copies have to survive the restarts, or nothing would be left to drop.
             sleep(SPREAD_TIME).await;
-            self.roll_out_setting(old).await?;
-            if copied > 0 {
-                self.expect_refusals(old).await?;
-            }
-            let node = self.cluster.rng.pick(&self.cluster.running());
-            self.delete(node, new, &keys[..copied]).await?;
-            return self.until_all_answer(old, all).await;
+            self.roll_out_setting(old, Some(&entries)).await?;
+            self.expect_refusals(old, &entries).await?;
+            return self.drop_old_entries(new, old, &entries).await;
         }
-        let node = self.write(new, &keys).await?;
-        if self.cluster.rng.percent(50) {
-            self.until_all_answer(new, all).await?;
-            return self.move_back_beside_leftovers(old, new, &keys).await;
-        }
-        self.delete(node, old, &keys).await?;
-        self.until_all_answer(new, all).await
+        self.restart_in_isolation(&entries).await?;
+        self.expect_refusals(new, &entries).await?;
+
+        self.copy(old, new, 100).await?;
+        self.drop_old_entries_of_a_copy(old, new, &entries).await
     }
 
-    /// Deletes a key that the old entries still have, and checks that a move back does not revive it.
-    async fn move_back_beside_leftovers(
+    /// Uses a store in the replica `current` beside an outdated copy, and then switches to that copy.
+    async fn change_beside_leftovers(
+        &mut self,
+        current: ReplicaKind,
+        outdated: ReplicaKind,
+        leftovers: Entries,
+    ) -> Checked {
+        // The store has lost one key. It may have lost or changed any other, except that one remains.
+        let mut entries = leftovers.clone();
+        let rng = &mut self.cluster.rng;
+        let deleted = format!("key-{}", rng.below(entries.len() as u64));
+        entries.remove(&deleted);
+        let first = entries.keys().next().cloned();
+        entries.retain(|key, _| Some(key) == first.as_ref() || rng.percent(70));
+        let changed_percent = rng.pick(&[0, 0, 50, 100]);
+        for value in entries.values_mut().filter(|_| rng.percent(changed_percent)) {
+            *value = "changed".into();
+        }
+
+        // Without a setting, both replicas accept writes. Their stamps differ by more than the clocks.
+        self.write(outdated, &leftovers).await?;
+        sleep(SPREAD_TIME).await;
+        self.write(current, &entries).await?;
+        sleep(SPREAD_TIME).await;
+        self.roll_out_setting(current, None).await?;
+        self.expect_refusals(current, &entries).await?;
+
+        self.roll_out_setting(outdated, Some(&entries)).await?;
+        self.restart_in_isolation(&entries).await?;
+        self.expect_refusals(outdated, &entries).await?;
+        let node = self.cluster.rng.pick(&self.cluster.running());
+        let differs = Answer::refusal("old_data_differs");
+        self.until_answer(node, Who::Operator, outdated, &differs).await?;
+
+        // The way out that the error names.
+        self.roll_out_setting(current, Some(&entries)).await?;
+        self.drop_old_entries(outdated, current, &entries).await
+    }
+
+    /// Writes entries through one node, some with a time to live, and a few more that expire soon.
+    async fn write(&mut self, kind: ReplicaKind, entries: &Entries) -> Checked {
+        let node = self.cluster.rng.pick(&self.cluster.running());
+        let mut writes = Vec::new();
+        for (key, value) in entries {
+            let ttl_ms = key.ends_with('1').then_some(100_000_000);
+            writes.push((key.clone(), value.clone(), ttl_ms));
+        }
+        for number in 0..self.cluster.rng.below(4) {
+            let ttl_ms = self.cluster.rng.between(1_000, 200_000);
+            writes.push((format!("{FLEETING}-{number}"), "x".into(), Some(ttl_ms)));
+        }
+        let store = self.store(node, Who::Program, kind);
+        let call = async move {
+            for (key, value, ttl_ms) in writes {
+                let ttl = ttl_ms.map(Ttl::from_ms).transpose()?.flatten();
+                store.set(&key, value, ttl).await?;
+            }
+            Ok(())
+        };
+        self.cluster.caller(&[node]).call(format!("fills the {} store", kind.as_str()), call).await
+    }
+
+    /// Copies each old entry with a probability, and returns the number of copies that last.
+    async fn copy(&mut self, old: ReplicaKind, new: ReplicaKind, percent: u32) -> Checked<usize> {
+        let node = self.cluster.rng.pick(&self.cluster.running());
+        let caller = self.cluster.caller(&[node]);
+        if let Answer::Refuses(reason) = self.list(node, Who::Operator, new).await?
+            && reason == "old_data_differs"
+        {
+            return Err(broken(node, "takes an unfinished copy for other entries"));
+        }
+        let source = self.store(node, Who::Operator, old);
+        let mut entries = caller.call("lists the old entries".to_owned(), list(source)).await?;
+        entries.retain(|_| self.cluster.rng.percent(percent));
+        let lasting_count = entries.iter().filter(|entry| is_lasting(entry)).count();
+
+        let target = self.store(node, Who::Operator, new);
+        let call = async move {
+            let now = WallClock::default().now();
+            for entry in entries {
+                let ttl = entry.expires_at.map(|deadline| Ttl::until(deadline, now));
+                let options = PutOptions { ttl, ..PutOptions::default() };
+                target.put(entry.key.as_str(), entry.value, options).await?;
+            }
+            Ok(())
+        };
+        caller.call(format!("copies {lasting_count} entries"), call).await?;
+        Ok(lasting_count)
+    }
+
+    /// Deletes the originals in two runs of the command, each of which asks whether the copy is complete.
+    async fn drop_old_entries_of_a_copy(
         &mut self,
         old: ReplicaKind,
         new: ReplicaKind,
-        keys: &[String],
+        entries: &Entries,
     ) -> Checked {
-        // Without its last key, the store would look like an unfinished copy.
-        let mut kept = keys.to_vec();
-        let deleted = kept.remove(self.cluster.rng.below(keys.len() as u64 - 1) as usize);
+        let copied = Answer::refusal("old_data_copied");
         let node = self.cluster.rng.pick(&self.cluster.running());
-        self.delete(node, new, std::slice::from_ref(&deleted)).await?;
-        self.moved_count = kept.len();
-        let remaining = Answer::Entries(self.moved_count);
-        self.until_all_answer(new, remaining).await?;
-
-        self.roll_out_setting(old).await?;
-        // Until a node knows that the setting has changed, it takes a call for one of `plimsoll copy`.
+        self.until_answer(node, Who::Operator, new, &copied).await?;
+        let keys = entries.keys().skip(1).filter(|_| self.cluster.rng.percent(50));
+        let keys = keys.cloned().collect();
+        self.delete(node, Who::Operator, old, keys).await?;
         sleep(SPREAD_TIME).await;
-        self.expect_refusals(old).await?;
-        for node in self.cluster.running() {
-            let caller = self.cluster.caller(&[node]);
-            let store = caller.crdt_store(NAMESPACE, old);
-            let first = kept[0].clone();
-            let key = deleted.clone();
-            let calls = async move {
-                let is_served = store.get(&key).await.is_ok();
-                let copy = Value::from("x".repeat(VALUE_BYTES as usize));
-                Ok(is_served || store.set(&first, copy, None).await.is_ok())
-            };
-            if caller.call("reads a deleted key, and begins a copy".to_owned(), calls).await? {
-                let details = format!("n{node} serves {deleted}, or accepts a copy beside it");
-                return Err(CHANGED_SETTING_HIDES_NOTHING.broken(details).last_event_of(node));
-            }
-        }
 
-        // The way out that the error names.
-        self.roll_out_setting(new).await?;
-        self.until_all_answer(new, remaining).await?;
+        self.restart_in_isolation(entries).await?;
+        self.expect_refusals(new, entries).await?;
+        self.until_answer(node, Who::Operator, new, &copied).await?;
+        self.drop_old_entries(old, new, entries).await
+    }
+
+    /// Drops all entries of the replica `old`. The store must then serve, also when it loses its last key.
+    async fn drop_old_entries(
+        &mut self,
+        old: ReplicaKind,
+        new: ReplicaKind,
+        entries: &Entries,
+    ) -> Checked {
+        // The node must have heard of the setting, and of each old entry.
+        sleep(SPREAD_TIME).await;
         let node = self.cluster.rng.pick(&self.cluster.running());
-        self.delete(node, old, keys).await?;
-        self.until_all_answer(new, remaining).await
-    }
-
-    /// Deletes keys from a replica, the last one first.
-    async fn delete(&self, node: u8, kind: ReplicaKind, keys: &[String]) -> Checked {
+        let listing = list(self.store(node, Who::Operator, old));
         let caller = self.cluster.caller(&[node]);
-        for key in keys.iter().rev() {
-            let key = key.clone();
-            let store = caller.crdt_store(NAMESPACE, kind);
-            let what = format!("deletes the {} {key}", kind.as_str());
-            caller.call(what, async move { store.delete(&key, None).await }).await?;
-        }
-        Ok(())
+        let old_entries = caller.call("lists the old entries".to_owned(), listing).await?;
+        // The last key lasts, because a replica without live entries refuses deletes.
+        let keys = old_entries.iter().map(|entry| entry.key.as_str().to_owned()).collect();
+        self.delete(node, Who::Operator, old, keys).await?;
+        self.until_all_answer(new, &Answer::Serves(entries.clone())).await?;
+
+        self.delete(node, Who::Program, new, entries.keys().cloned().collect()).await?;
+        self.until_all_answer(new, &Answer::Serves(Entries::new())).await
     }
 
-    async fn roll_out_setting(&mut self, kind: ReplicaKind) -> Checked {
+    async fn delete(&self, node: u8, who: Who, kind: ReplicaKind, keys: Vec<String>) -> Checked {
+        let what = format!("deletes {} {} entries", keys.len(), kind.as_str());
+        let store = self.store(node, who, kind);
+        let call = async move {
+            for key in keys {
+                store.delete(&key, None).await?;
+            }
+            Ok(())
+        };
+        self.cluster.caller(&[node]).call(what, call).await
+    }
+
+    /// Restarts each node with a setting. Nodes that have no setting yet can't protect the `entries`.
+    async fn roll_out_setting(&mut self, kind: ReplicaKind, entries: Option<&Entries>) -> Checked {
         self.cluster.journal.note(None, &format!("the store is to be {}", kind.as_str()));
         self.setting = Some(kind);
         for node in self.cluster.running() {
             self.replace(node, Rollout::Restart).await?;
-        }
-        Ok(())
-    }
-
-    /// Writes keys in their order through one node, and returns that node.
-    async fn write(&mut self, kind: ReplicaKind, keys: &[String]) -> Checked<u8> {
-        let node = self.cluster.rng.pick(&self.cluster.running());
-        let caller = self.cluster.caller(&[node]);
-        for key in keys {
-            caller.set(&caller.crdt_store(NAMESPACE, kind), key, VALUE_BYTES).await?;
-        }
-        Ok(node)
-    }
-
-    /// Checks that no node serves beside an unfinished copy, or accepts a write that the copy would replace.
-    async fn expect_refusals(&self, kind: ReplicaKind) -> Checked {
-        self.until_all_answer(kind, Answer::WaitsForOldData).await?;
-        for node in self.cluster.running() {
-            let caller = self.cluster.caller(&[node]);
-            let store = caller.crdt_store(NAMESPACE, kind);
-            let write = async move { Ok(store.set("key-0", "another value", None).await) };
-            if caller.call("writes during the move".to_owned(), write).await?.is_ok() {
-                let details = format!("n{node} accepts a write before the move is complete");
-                return Err(CHANGED_SETTING_HIDES_NOTHING.broken(details).last_event_of(node));
+            if let Some(entries) = entries {
+                self.expect_nothing_but(entries, &self.cluster.running()).await?;
             }
         }
         Ok(())
     }
 
-    async fn until_all_answer(&self, kind: ReplicaKind, expected: Answer) -> Checked {
+    /// Restarts a node, and lists the store before the node can hear the others.
+    async fn restart_in_isolation(&mut self, entries: &Entries) -> Checked {
+        let nodes = self.cluster.running();
+        let node = self.cluster.rng.pick(&nodes);
+        self.stop(node).await?;
+        // An outage that the stop has begun ends by opening all links.
+        sleep(Duration::from_secs(1)).await;
+
+        self.cluster.journal.note(Some(node), "starts while it is cut off from the other nodes");
+        let others = nodes.into_iter().filter(|other| *other != node);
+        let links = others.map(|to| Link { from: node, to });
+        let both_ways = BTreeSet::from_iter(links.flat_map(|link| [link, link.reversed()]));
+        self.cluster.proxy.set_blocked_links(both_ways);
+        self.start(node).await;
+        sleep(Duration::from_millis(self.cluster.rng.between(100, 1_000))).await;
+        self.expect_nothing_but(entries, &[node]).await?;
+
+        self.cluster.proxy.end_faults();
+        self.cluster.until_ready(node, START_TIME).await?;
+        self.expect_spread_votes().await
+    }
+
+    /// Checks that programs with either setting get the current entries or an error.
+    async fn expect_nothing_but(&self, entries: &Entries, nodes: &[u8]) -> Checked {
+        for &node in nodes {
+            for kind in [ReplicaKind::Durable, ReplicaKind::Volatile] {
+                if let Answer::Serves(served) = self.list(node, Who::Program, kind).await?
+                    && served != *entries
+                {
+                    let kind = kind.as_str();
+                    let what = format!("serves the {kind} entries {served:?}, not {entries:?}");
+                    return Err(broken(node, &what));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that each node refuses calls, also a write that the copy would replace.
+    async fn expect_refusals(&self, kind: ReplicaKind, entries: &Entries) -> Checked {
+        self.until_all_answer(kind, &Answer::refusal("old_data")).await?;
+        self.expect_nothing_but(entries, &self.cluster.running()).await?;
+        for node in self.cluster.running() {
+            for who in [Who::Program, Who::Operator] {
+                let store = self.store(node, who, kind);
+                let write = async move { Ok(store.set("key-0", "another value", None).await) };
+                let what = "writes during the move".to_owned();
+                if self.cluster.caller(&[node]).call(what, write).await?.is_ok() {
+                    return Err(broken(node, "accepts a write before the move is complete"));
+                }
+            }
+        }
+        // A node that has just started may still use the former setting, and so refuse the copy.
+        sleep(Duration::from_secs(5)).await;
+        Ok(())
+    }
+
+    async fn until_all_answer(&self, kind: ReplicaKind, expected: &Answer) -> Checked {
+        for node in self.cluster.running() {
+            self.until_answer(node, Who::Program, kind, expected).await?;
+        }
+        Ok(())
+    }
+
+    async fn until_answer(
+        &self,
+        node: u8,
+        who: Who,
+        kind: ReplicaKind,
+        expected: &Answer,
+    ) -> Checked {
         let deadline = now() + SPREAD_TIME;
-        for node in self.cluster.running() {
-            let caller = self.cluster.caller(&[node]);
-            loop {
-                let store = caller.crdt_store(NAMESPACE, kind);
-                let list = async move {
-                    Ok(store.list(&ListQuery::default()).await.map(|page| page.items.len()))
-                };
-                let result = caller.call(format!("lists {NAMESPACE}"), list).await?;
-                let answer = Answer::of(&result);
-                if answer == expected {
-                    break;
-                }
-                // A node that has yet to hear the setting of the others may still list all entries.
-                let serves_early = expected == Answer::WaitsForOldData
-                    && matches!(answer, Answer::Entries(count) if count != self.moved_count);
-                if serves_early || now() > deadline {
-                    let details = format!("n{node} answers {result:?} instead of {expected:?}");
-                    return Err(CHANGED_SETTING_HIDES_NOTHING.broken(details).last_event_of(node));
-                }
-                self.cluster.pause().await?;
+        loop {
+            let answer = self.list(node, who, kind).await?;
+            if answer == *expected {
+                return Ok(());
             }
+            if now() > deadline {
+                return Err(broken(node, &format!("answers {answer:?} instead of {expected:?}")));
+            }
+            self.cluster.pause().await?;
         }
-        Ok(())
     }
+
+    async fn list(&self, node: u8, who: Who, kind: ReplicaKind) -> Checked<Answer> {
+        let listing = list(self.store(node, who, kind));
+        let call = async move { Ok(Answer::of(listing.await)) };
+        self.cluster.caller(&[node]).call(format!("lists the {} store", kind.as_str()), call).await
+    }
+
+    fn store(&self, node: u8, who: Who, kind: ReplicaKind) -> StoreHandle {
+        let mut caller = self.cluster.caller(&[node]);
+        if matches!(who, Who::Operator) {
+            caller.client = caller.client.for_operator();
+        }
+        caller.crdt_store(NAMESPACE, kind)
+    }
+}
+
+async fn list(store: StoreHandle) -> Result<Vec<Entry>> {
+    Ok(store.list(&ListQuery::default()).await?.items)
+}
+
+fn is_lasting(entry: &Entry) -> bool {
+    !entry.key.as_str().starts_with(FLEETING)
+}
+
+fn broken(node: u8, what: &str) -> Violation {
+    CHANGED_SETTING_HIDES_NOTHING.broken(format!("n{node} {what}")).last_event_of(node)
 }

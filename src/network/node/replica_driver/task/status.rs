@@ -1,10 +1,10 @@
 //! Information about other nodes from gossip, and the status of the replicas.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{ReplicaDisk, ReplicaDriver};
-use crate::core::crdt::MemberId;
+use crate::core::crdt::{MemberId, Replica};
 use crate::core::gossip::{KnownPeer, ReplicaKind};
 use crate::core::raft::RaftId;
 use crate::core::types::clock::{Now, UnixMillis};
@@ -37,6 +37,7 @@ impl ReplicaDriver {
     ///
     /// If the members' configurations differ, the majority wins.
     pub(super) fn decide_durability(&mut self) {
+        self.joining = self.joining_replicas();
         let Some(ReplicaDisk { persister, .. }) = &mut self.disk else { return };
         let Some(member_list) = persister.member_list_in_use() else { return };
 
@@ -54,23 +55,42 @@ impl ReplicaDriver {
             }
         }
 
+        let saved = persister.durability_decisions();
         let settings = MemberSettings {
             own_id,
             own_settings: &self.context.options.namespaces,
             other_settings,
             unheard_members,
-            earlier_decisions: persister.durability_decisions(),
+            earlier_decisions: self.final_decisions.as_ref().unwrap_or(saved),
             is_newcomer: persister.is_newcomer(),
         };
-        let decisions = settings.decide_by_majority();
+        let mut decisions = settings.decide_by_majority();
+        self.final_decisions = Some(decisions.decisions_to_save());
+        let now = self.context.options.clock.now();
+        let own_namespaces = self.context.options.namespaces.keys();
+        let is_any_delayed = decisions.delay_saving(own_namespaces, saved, |kind, namespace| {
+            let has_no_entries = |old: &Replica| old.map().live_count(namespace, now) == 0;
+            !self.joining.contains(&kind.other())
+                && self.gossip_node.replica(kind.other()).is_some_and(has_no_entries)
+        });
 
         // Save the decisions that must survive a restart.
-        let has_heard_all_members = unheard_members == 0;
+        // A newcomer follows the others until it has saved their choice.
+        let has_settled = unheard_members == 0 && !is_any_delayed;
         let persistent_decisions = decisions.decisions_to_save();
-        persister.save_decisions_and_newcomer_flag(persistent_decisions, has_heard_all_members);
+        persister.save_decisions_and_newcomer_flag(persistent_decisions, has_settled);
         if decisions != *self.durability {
             self.durability = Arc::new(decisions);
         }
+    }
+
+    /// Returns the replicas that have no data yet, and are about to get it.
+    pub(super) fn joining_replicas(&self) -> BTreeSet<ReplicaKind> {
+        let is_joining = |kind: &ReplicaKind| {
+            let replica = self.gossip_node.replica(*kind);
+            replica.is_none_or(|replica| self.gossip_node.copy_state(*kind).is_joining(replica))
+        };
+        REPLICA_KINDS.into_iter().filter(is_joining).collect()
     }
 
     /// Tells the Raft driver which members it may remove.
