@@ -168,6 +168,32 @@ fn entries_that_an_earlier_copy_has_left_are_neither_served_nor_mixed_into_a_mov
 }
 
 #[test]
+fn move_waits_for_a_member_that_may_have_the_only_copy_of_a_write() {
+    let mut cluster = Processes::start();
+    cluster.succeed(2, &["set", STORE, "k", "old"]);
+    (0..2).for_each(|node| prints(&cluster, node, &["get", STORE, "k"], "old"));
+    (0..2).for_each(|node| cluster.kill(node));
+    cluster.succeed(2, &["set", STORE, "k", "new"]);
+    cluster.kill(2);
+
+    (0..3).for_each(|node| cluster.set_durable(node, false));
+    (0..2).for_each(|node| cluster.run(node));
+    prints(&cluster, 0, &["copy", DURABLE, VOLATILE], "n3");
+    // The volatile replicas join once all members have been there.
+    cluster.run(2);
+    prints(&cluster, 0, &["get", DURABLE, "k"], "new");
+    (0..3).for_each(|node| readyz_says(&cluster, node, "200 OK"));
+
+    cluster.stop_cleanly(2);
+    cluster.stop_cleanly(0);
+    cluster.run(0);
+    prints(&cluster, 0, &["copy", DURABLE, VOLATILE], "\"n3\" may have writes");
+    cluster.run(2);
+    prints(&cluster, 0, &["copy", DURABLE, VOLATILE], "copied 1 entry");
+    assert_eq!(cluster.succeed(2, &["get", STORE, "k"]), "new");
+}
+
+#[test]
 fn move_that_was_interrupted_in_its_deletions_ends_with_the_same_command() {
     let cluster = cluster_with_leftovers(&[("b", "2")], &[("a", "1"), ("b", "2")]);
     prints(&cluster, 0, &["get", STORE, "a"], "plimsoll copy");
@@ -244,6 +270,8 @@ fn store_that_was_durable_does_not_look_empty_in_a_folder_without_a_node() {
     assert_eq!(call(&["get", STORE, "k"]).stdout.trim(), "v");
 
     configure(false);
+    let copied = run(&folder, &["copy", "crdt-durable:s", "crdt:s", "--folder=data"]);
+    assert!(copied.code != 0 && copied.stderr.contains("start the node"), "{copied:?}");
     let dropped =
         run(&folder, &["delete", "crdt-durable:s", "--prefix=", "--yes", "--folder=data"]);
     assert_eq!(dropped.code, 0, "{dropped:?}");

@@ -52,16 +52,27 @@ pub(super) fn move_state_error(kind: ReplicaKind, namespace: &str, left: &LeftBe
     }
 }
 
+/// Returns the error for that listing while other members may have durable entries that a move would lose.
+pub(super) fn members_ahead_error(namespace: &str, members: &str) -> Error {
+    let old = store_name(ReplicaKind::Durable, namespace);
+    let new = store_name(ReplicaKind::Volatile, namespace);
+    Error::invalid(format!(
+        "the namespace {namespace} has entries in {old}, and {members} may have writes to them \
+         that this node lacks; start each missing member, or give it up with `plimsoll member \
+         remove NAME`, and then run `plimsoll copy {old} {new}`"
+    ))
+    .with_detail("reason", "old_data_away")
+}
+
 /// Returns the error for a call that expects the store in the replica `kind`, where it has left entries.
+///
+/// It names no move, because a node that has just started may not have heard of a change yet.
 pub(super) fn unused_replica_error(kind: ReplicaKind, namespace: &str) -> Error {
-    let old = store_name(kind, namespace);
-    let new = store_name(kind.other(), namespace);
     let message = format!(
-        "the namespace {namespace} has {} in this cluster, and {} here; write the same in all \
-         configurations, and then move its entries with `plimsoll copy {old} {new}` if they are \
-         the current ones",
+        "the namespace {namespace} has {} as far as this node knows, but has entries in {}; write \
+         the same in all configurations, and start all nodes",
         setting_of(kind.other()),
-        setting_of(kind)
+        store_name(kind, namespace)
     );
     Error::invalid(message).with_detail("reason", "old_data")
 }

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 
-use super::old_entries::{move_state_error, old_data_error, unused_replica_error};
+use super::old_entries::{
+    members_ahead_error, move_state_error, old_data_error, unused_replica_error,
+};
 use super::replica_driver::{CrdtHandle, rejection_error};
 use crate::core::crdt::{LeftBehind, Replica, VisibleValue, WriteResult};
 use crate::core::gossip::ReplicaKind;
@@ -127,7 +129,15 @@ async fn check_request_of_operator(
         ReplicaRequest::Get(key) => {
             get(replicas, kind, key)?.is_some_and(|found| left.has(key, &found.value))
         }
-        ReplicaRequest::Page(..) => return Err(compare_replicas(kind, namespace, left).await),
+        ReplicaRequest::Page(..) => {
+            // The deletions of a move would win over durable writes that arrive later.
+            if kind == ReplicaKind::Volatile
+                && let Some(members) = replicas.members_ahead().await?
+            {
+                return Err(members_ahead_error(namespace, &members));
+            }
+            return Err(compare_replicas(kind, namespace, left).await);
+        }
         _ => false,
     };
     if is_copy { Ok(()) } else { Err(old_data_error(kind, namespace, &left)) }

@@ -38,7 +38,7 @@ pub struct ReplicaMetadata {
     /// Storage mode (on disk or in memory) of each CRDT namespace, packed into one number each.
     ///
     /// The mode is the one that most members have configured, so it may differ from this node's own
-    /// configuration.
+    /// configuration. A namespace has both modes from a change until its old entries are gone.
     pub durability_decisions: BTreeSet<u64>,
 }
 
@@ -205,7 +205,7 @@ mod tests {
         let largest = ReplicaMetadata {
             reserved_until: UnixMillis(u64::MAX),
             member_list: MemberList { epoch: u64::MAX, members },
-            durability_decisions: (0..CRDT_CLAIMS_MAX as u64).collect(),
+            durability_decisions: (0..2 * CRDT_CLAIMS_MAX as u64).collect(),
             ..example_metadata()
         };
         assert!(largest.encode().len() <= IDENTITY_BYTES_MAX);

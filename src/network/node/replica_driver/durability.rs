@@ -13,8 +13,8 @@
 //! starts during a partition. Without an earlier decision, a tie means durable; a node that was
 //! added to a cluster follows the others.
 //!
-//! A node saves a changed decision only when the store serves in its new replica. Until then, it
-//! does not know whether entries are left in the old one, and checks that again after each start.
+//! Until a store serves in its new replica, the node saves both settings. After a restart, it then
+//! knows that either replica may have only a part of the entries, and looks at both before it serves.
 //!
 //! The setting of a member counts as its *vote*, but there is no election: a node that starts for
 //! the first time uses its own settings until it hears other members. A node with very many
@@ -22,7 +22,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::core::crdt::MemberId;
+use crate::core::crdt::{MemberId, Replica, ReplicaRejection};
 use crate::core::gossip::ReplicaKind;
 use crate::core::types::error::Error;
 use crate::core::types::keyspace::Keyspace;
@@ -71,8 +71,20 @@ struct Decision {
     votes: Votes,
     /// Chosen way to store the data: on disk (durable) or only in memory (volatile).
     chosen_kind: ReplicaKind,
-    /// The choice that survives a restart, if any. It lags while the store does not serve yet.
-    saved_kind: Option<ReplicaKind>,
+    /// True if a tie keeps this choice, also after a restart.
+    is_final: bool,
+    stage: Stage,
+}
+
+/// What a node knows about the entries that a store may have in the replica that it does not use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// The node has never served the store, and other nodes may have had another setting.
+    New,
+    /// The node has saved another setting, and has not served the store since.
+    Changed,
+    /// The node has found the other replica without entries.
+    Served,
 }
 
 /// The durability (durable or volatile) that each member has configured for one CRDT namespace.
@@ -150,7 +162,10 @@ impl MemberSettings<'_> {
     /// Returns this node's earlier choice for a CRDT namespace: durable (on disk) or volatile (in
     /// memory). Returns None if no choice was saved.
     fn earlier_decision(&self, name_hash: NameHash) -> Option<ReplicaKind> {
-        decision_in(self.earlier_decisions, name_hash)
+        let is_saved = |durability: &ReplicaKind| {
+            self.earlier_decisions.contains(&pack(name_hash, *durability))
+        };
+        [ReplicaKind::Durable, ReplicaKind::Volatile].into_iter().find(is_saved)
     }
 
     /// Chooses whether a new CRDT namespace is stored on disk (durable) or in memory (volatile).
@@ -172,9 +187,19 @@ impl MemberSettings<'_> {
     }
 }
 
-fn decision_in(decisions: &BTreeSet<PackedSetting>, name_hash: NameHash) -> Option<ReplicaKind> {
-    let is_chosen = |kind: &ReplicaKind| decisions.contains(&pack(name_hash, *kind));
-    [ReplicaKind::Durable, ReplicaKind::Volatile].into_iter().find(is_chosen)
+impl Stage {
+    /// Returns true if a store has to wait until the node has fetched the `other` replica.
+    pub fn waits_for(self, other: Option<&Replica>, is_joining: bool) -> bool {
+        match self {
+            // A new store must not depend on members that are away.
+            Self::New => is_joining,
+            Self::Changed => {
+                other.is_none_or(|other| other.check_readable() == Err(ReplicaRejection::NotJoined))
+            }
+            // A durable store stays available on a node that starts alone.
+            Self::Served => false,
+        }
+    }
 }
 
 /// Returns the storage mode (durable or volatile) that most of the members heard so far have voted
@@ -202,12 +227,12 @@ fn certain_winner(votes: &Votes, outstanding_votes: usize) -> Option<ReplicaKind
 impl Decision {
     /// Creates a decision on where to store a namespace. The decision survives a restart.
     const fn persistent(chosen_kind: ReplicaKind, votes: Votes) -> Self {
-        Self { votes, chosen_kind, saved_kind: Some(chosen_kind) }
+        Self { votes, chosen_kind, is_final: true, stage: Stage::Served }
     }
 
     /// Creates a decision on where to store a namespace. The decision is forgotten at a restart.
     const fn until_restart(chosen_kind: ReplicaKind, votes: Votes) -> Self {
-        Self { votes, chosen_kind, saved_kind: None }
+        Self { votes, chosen_kind, is_final: false, stage: Stage::New }
     }
 
     fn members_voting_against(&self, kind: ReplicaKind) -> BTreeSet<MemberId> {
@@ -220,41 +245,61 @@ impl DurabilityDecisions {
     /// Encodes this node's choice (on disk or in memory) for each CRDT namespace, so that the
     /// choices can be saved. Omits choices that need not survive a restart.
     pub fn decisions_to_save(&self) -> BTreeSet<PackedSetting> {
-        let decisions = self.by_namespace.iter();
-        decisions.filter_map(|(name_hash, it)| Some(pack(*name_hash, it.saved_kind?))).collect()
+        let mut settings = BTreeSet::new();
+        for (name_hash, decision) in &self.by_namespace {
+            let kind = decision.chosen_kind;
+            match decision.stage {
+                Stage::New => {}
+                Stage::Changed => {
+                    settings.extend([kind, kind.other()].map(|it| pack(*name_hash, it)))
+                }
+                Stage::Served => _ = settings.insert(pack(*name_hash, kind)),
+            }
+        }
+        settings
     }
 
-    /// Keeps the `saved` choice for each of this node's stores that can't serve in its new replica yet.
+    /// Finds the stage of each of this node's stores from the `saved` choices.
     ///
-    /// Returns true if there is such a store.
-    pub fn delay_saving<'a>(
+    /// `can_serve` looks at the other replica. Returns true if a store can't serve yet.
+    pub(super) fn find_stages<'a>(
         &mut self,
         own_namespaces: impl Iterator<Item = &'a Keyspace>,
         saved: &BTreeSet<PackedSetting>,
-        can_serve: impl Fn(ReplicaKind, &str) -> bool,
+        can_serve: impl Fn(ReplicaKind, &str, Stage) -> bool,
     ) -> bool {
-        let mut is_any_delayed = false;
+        let mut is_any_waiting = false;
         for namespace in own_namespaces.map(Keyspace::as_str) {
             let name_hash = hash_name(namespace);
             let Some(decision) = self.by_namespace.get_mut(&name_hash) else { continue };
-            let earlier = decision_in(saved, name_hash);
-            if decision.saved_kind != earlier && !can_serve(decision.chosen_kind, namespace) {
-                decision.saved_kind = earlier;
-                is_any_delayed = true;
+            let kind = decision.chosen_kind;
+            let stage = if saved.contains(&pack(name_hash, kind.other())) {
+                Stage::Changed
+            } else if saved.contains(&pack(name_hash, kind)) {
+                continue;
+            } else {
+                Stage::New
+            };
+            if decision.is_final && !can_serve(kind, namespace, stage) {
+                decision.stage = stage;
+                is_any_waiting = true;
             }
         }
-        is_any_delayed
+        is_any_waiting
     }
 
-    /// Returns true if this node has saved that a namespace serves in this replica.
-    pub fn has_served(&self, kind: ReplicaKind, namespace: &str) -> bool {
-        self.decision_for(namespace).is_some_and(|decision| decision.saved_kind == Some(kind))
+    /// Returns the stage of a namespace, if the cluster keeps it in this replica.
+    pub(super) fn stage(&self, kind: ReplicaKind, namespace: &str) -> Option<Stage> {
+        let decision = self.decision_for(namespace)?;
+        (decision.chosen_kind == kind).then_some(decision.stage)
     }
 
-    /// Returns true if this node has saved that for each namespace that has chosen this replica.
-    pub fn have_all_served(&self, kind: ReplicaKind) -> bool {
-        let mut decisions = self.by_namespace.values();
-        decisions.all(|decision| decision.chosen_kind != kind || decision.saved_kind == Some(kind))
+    /// Returns the stages of all namespaces that the cluster keeps in this replica.
+    pub(super) fn stages(&self, kind: ReplicaKind) -> impl Iterator<Item = Stage> {
+        let decisions = self.by_namespace.values();
+        decisions
+            .filter(move |decision| decision.chosen_kind == kind)
+            .map(|decision| decision.stage)
     }
 
     /// Checks that a request agrees with the cluster on whether a namespace is stored on disk.
@@ -269,11 +314,6 @@ impl DurabilityDecisions {
             }
             _ => Ok(()),
         }
-    }
-
-    /// Returns true if some node configures a namespace, and the cluster keeps it in this replica.
-    pub fn has_chosen(&self, kind: ReplicaKind, namespace: &str) -> bool {
-        self.decision_for(namespace).is_some_and(|decision| decision.chosen_kind == kind)
     }
 
     /// Returns the CRDT namespaces for which this node and other members disagree on whether to

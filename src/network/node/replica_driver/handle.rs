@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-use super::durability::DurabilityDecisions;
+use super::durability::{DurabilityDecisions, Stage};
 use super::gossip_queue::GossipSender;
 use super::writes::{Refusal, Write, WriteAction};
 use super::{ClusterMembers, REPLICA_KINDS, RemovalHandle};
@@ -90,13 +90,9 @@ impl PublishedReplicas {
         Ok(replica)
     }
 
-    /// Returns true while the node can't know yet whether a store has left entries in the other replica.
-    ///
-    /// A store that has served on this node does not wait, so a durable one stays available after a restart.
-    fn waits_for_other_replica(&self, kind: ReplicaKind, namespace: &str) -> bool {
-        self.joining.contains(&kind.other())
-            && self.durability.has_chosen(kind, namespace)
-            && !self.durability.has_served(kind, namespace)
+    /// Returns true while the node can't know whether a store has left entries in the other replica.
+    fn waits_for_other_replica(&self, kind: ReplicaKind, stage: Stage) -> bool {
+        stage.waits_for(self.replicas.get(&kind.other()), self.joining.contains(&kind.other()))
     }
 }
 
@@ -263,20 +259,38 @@ impl CrdtHandle {
         if absent.is_empty() || copies.readable_replica(kind).is_ok() {
             return None;
         }
-        let names = &self.members.borrow().names;
-        let name_of = |id: &MemberId| match names.get(id) {
-            Some(name) => format!("{name:?}"),
-            None => format!("{:016x}", id.0),
-        };
-        let mut absent: Vec<_> = absent.iter().map(name_of).collect();
-        absent.sort();
         Some(format!(
             "the {} replica has not joined the other replicas yet: it waits for {}, where the only \
              copy of the data may be; start each missing member, or give it up for good with \
              plimsoll member remove NAME",
             kind.as_str(),
-            absent.join(", ")
+            self.names_of(absent)
         ))
+    }
+
+    fn names_of(&self, members: &[MemberId]) -> String {
+        let names = &self.members.borrow().names;
+        let name_of = |id: &MemberId| match names.get(id) {
+            Some(name) => format!("{name:?}"),
+            None => format!("{:016x}", id.0),
+        };
+        let mut names: Vec<_> = members.iter().map(name_of).collect();
+        names.sort();
+        names.join(", ")
+    }
+
+    /// Returns the names of the members that may have durable writes which this node lacks, if there are any.
+    pub(in crate::network::node) async fn members_ahead(&self) -> Result<Option<String>> {
+        let replica = self.replica(ReplicaKind::Durable).await?;
+        let status = self.status().await;
+        let status = status.ok_or_else(|| stopped_error(&self.published.borrow(), &self.alarm))?;
+        let is_ahead = |member: &MemberId| {
+            let is_up = status.sights.iter().any(|peer| peer.member == *member && peer.is_up);
+            let lag = status.spaces.get(&ReplicaKind::Durable).and_then(|it| it.lags.get(member));
+            !is_up || lag.is_none_or(|lag| lag.missing > 0)
+        };
+        let members = Vec::from_iter(replica.other_members().filter(is_ahead));
+        Ok((!members.is_empty()).then(|| self.names_of(&members)))
     }
 
     /// Returns the reason if the replicas keep the node from being ready.
@@ -322,8 +336,8 @@ impl CrdtHandle {
     pub(crate) fn check_no_durable_store_waits(&self) -> Result<()> {
         let kind = ReplicaKind::Durable;
         let copies = self.published.borrow().clone();
-        if copies.joining.contains(&kind.other()) && !copies.durability.have_all_served(kind) {
-            return Err(rejection_error(ReplicaRejection::NotJoined));
+        if copies.durability.stages(kind).any(|stage| copies.waits_for_other_replica(kind, stage)) {
+            return Err(self.explain_with(&copies, kind.other(), ReplicaRejection::NotJoined));
         }
         let Some(old) = copies.replicas.get(&kind.other()) else { return Ok(()) };
         for namespace in old.map().keyspaces() {
@@ -383,13 +397,11 @@ impl CrdtHandle {
     ) -> Result<Option<LeftBehind>> {
         let copies = self.published.borrow();
         // Without a configuration, the two kinds of a namespace are two stores.
-        if !copies.durability.has_chosen(kind, namespace) {
-            return Ok(None);
-        }
+        let Some(stage) = copies.durability.stage(kind, namespace) else { return Ok(None) };
         // The call itself reports why its replica can't be read.
         let Some(new) = copies.replicas.get(&kind) else { return Ok(None) };
-        if copies.waits_for_other_replica(kind, namespace) && new.check_readable().is_ok() {
-            return Err(rejection_error(ReplicaRejection::NotJoined));
+        if copies.waits_for_other_replica(kind, stage) && new.check_readable().is_ok() {
+            return Err(self.explain_with(&copies, kind.other(), ReplicaRejection::NotJoined));
         }
         let Some(old) = copies.replicas.get(&kind.other()) else { return Ok(None) };
         Ok(LeftBehind::find(old.map(), new.map(), namespace, self.wall()))
@@ -399,7 +411,9 @@ impl CrdtHandle {
     pub(crate) async fn until_store_is_readable(&self, kind: ReplicaKind, namespace: &str) {
         self.until_readable(kind).await;
         let has_ended = |copies: &PublishedReplicas| {
-            !copies.waits_for_other_replica(kind, namespace) || copies.stop_reason.is_some()
+            let stage = copies.durability.stage(kind, namespace);
+            let is_waiting = stage.is_some_and(|stage| copies.waits_for_other_replica(kind, stage));
+            !is_waiting || copies.stop_reason.is_some()
         };
         _ = self.published.clone().wait_for(has_ended).await;
     }

@@ -83,6 +83,12 @@ impl<'a> Opened<'a> {
         if namespace != same || [from, to].contains(&&StoreKind::Raft) {
             return Ok(None);
         }
+        if *to == StoreKind::Volatile && source.engine.node_status().await?.1 {
+            return Err(Error::invalid(format!(
+                "the entries of {}{namespace} would end with this command; start the node first",
+                to.prefix()
+            )));
+        }
         // With the connection of the source, both are on one node, which knows at once what the other has.
         let name = format!("{}{namespace}", to.prefix());
         Ok(Some(Endpoint::Store(open_store(&source.engine, &name).await?)))

@@ -81,8 +81,8 @@ impl Move {
                     false => "copy the others too",
                 };
                 return Err(Error::invalid(format!(
-                    "{to} refuses calls until it has all entries of {from}; {why}, or drop what is \
-                     left with `plimsoll delete {from} --prefix '' --yes`"
+                    "{to} refuses calls until it has all entries of {from}; {why}, or give up the \
+                     rest with `plimsoll delete {from} --prefix '' --yes`"
                 )));
             }
         }

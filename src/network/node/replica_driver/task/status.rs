@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{ReplicaDisk, ReplicaDriver};
-use crate::core::crdt::{MemberId, Replica};
+use crate::core::crdt::MemberId;
 use crate::core::gossip::{KnownPeer, ReplicaKind};
 use crate::core::raft::RaftId;
 use crate::core::types::clock::{Now, UnixMillis};
@@ -68,15 +68,16 @@ impl ReplicaDriver {
         self.final_decisions = Some(decisions.decisions_to_save());
         let now = self.context.options.clock.now();
         let own_namespaces = self.context.options.namespaces.keys();
-        let is_any_delayed = decisions.delay_saving(own_namespaces, saved, |kind, namespace| {
-            let has_no_entries = |old: &Replica| old.map().live_count(namespace, now) == 0;
-            !self.joining.contains(&kind.other())
-                && self.gossip_node.replica(kind.other()).is_some_and(has_no_entries)
-        });
+        let is_any_waiting =
+            decisions.find_stages(own_namespaces, saved, |kind, namespace, stage| {
+                let old = self.gossip_node.replica(kind.other());
+                !stage.waits_for(old, self.joining.contains(&kind.other()))
+                    && old.is_some_and(|old| old.map().live_count(namespace, now) == 0)
+            });
 
         // Save the decisions that must survive a restart.
         // A newcomer follows the others until it has saved their choice.
-        let has_settled = unheard_members == 0 && !is_any_delayed;
+        let has_settled = unheard_members == 0 && !is_any_waiting;
         let persistent_decisions = decisions.decisions_to_save();
         persister.save_decisions_and_newcomer_flag(persistent_decisions, has_settled);
         if decisions != *self.durability {
