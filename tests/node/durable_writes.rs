@@ -156,3 +156,21 @@ fn running_member_is_removed_with_all_writes_that_it_has_acknowledged() {
         acknowledged.iter().find(|key| !export.contains(*key)).cloned().map_or(Ok(()), Err)
     });
 }
+
+#[test]
+fn backup_right_after_a_start_has_the_writes_that_the_node_has_missed() {
+    let mut cluster = Processes::start();
+    cluster.succeed(0, &["set", "app:sessions", "first", "1"]);
+    cluster.stop_cleanly(0);
+    // The node needs a while to fetch these.
+    let value = "x".repeat(10_000);
+    let line = |number| format!("{{\"key\":\"missed-{number}\",\"value\":\"{value}\"}}\n");
+    let lines: String = (0..2_000).map(line).collect();
+    std::fs::write(cluster.folder.path().join("lines"), lines).unwrap();
+    cluster.succeed(1, &["import", "app:sessions", "lines"]);
+
+    cluster.run(0);
+    cluster.succeed(0, &["backup", "saved"]);
+    let backup = std::fs::read(cluster.folder.path().join("saved")).unwrap();
+    assert_eq!(String::from_utf8_lossy(&backup).matches("missed-").count(), 2_000);
+}

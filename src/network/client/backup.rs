@@ -36,6 +36,10 @@ pub struct Backup {
 }
 
 impl Backup {
+    /// Time that a node which has just started gets to copy the CRDT stores. It waits up to 15 s for a silent member.
+    #[cfg(feature = "store")]
+    pub(crate) const CATCH_UP_TIME: Duration = Duration::from_secs(25);
+
     pub(super) async fn start_download(client: &Client, timeout: Duration) -> Result<Self> {
         let connection = connect_to_any(client, deadline_after(timeout)).await?;
         Self::request(connection, ClientRequest::Backup, timeout)
@@ -55,8 +59,11 @@ impl Backup {
         if is_replica && connection.receiver.format <= crate::core::kv::FIRST_FORMAT {
             return Ok(false);
         }
-        let request = if is_replica { ClientRequest::ReplicaBackup } else { ClientRequest::Backup };
-        let mut part = Self::request(connection, request, timeout)?;
+        let mut part = if is_replica {
+            Self::request(connection, ClientRequest::ReplicaBackup, Self::CATCH_UP_TIME)?
+        } else {
+            Self::request(connection, ClientRequest::Backup, timeout)?
+        };
         while part.next().await?.is_some_and(&mut write) {}
         Ok(true)
     }

@@ -58,8 +58,8 @@ pub(super) fn members_ahead_error(namespace: &str, members: &str) -> Error {
     let new = store_name(ReplicaKind::Volatile, namespace);
     Error::invalid(format!(
         "the namespace {namespace} has entries in {old}, and {members} may have writes to them \
-         that this node lacks; start each missing member, or give it up with `plimsoll member \
-         remove NAME`, and then run `plimsoll copy {old} {new}`"
+         that this node lacks; start each missing member and wait until it is ready, or give it \
+         up with `plimsoll member remove NAME`, and then run `plimsoll copy {old} {new}`"
     ))
     .with_detail("reason", "old_data_away")
 }

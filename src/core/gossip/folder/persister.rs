@@ -316,20 +316,19 @@ impl Persister {
 
     /// Saves this node's choice (on disk or only in memory) for each CRDT namespace.
     ///
-    /// Once this node has heard from all members, also records that it is no longer new to the
-    /// cluster.
+    /// If the decisions have settled, also records that this node is no longer new to the cluster.
     pub fn save_decisions_and_newcomer_flag(
         &mut self,
         decisions: BTreeSet<u64>,
-        has_heard_all_members: bool,
+        has_settled: bool,
     ) {
         // Each decision says whether one namespace is stored on disk.
         let metadata = &mut self.newest_metadata;
         let have_decisions_changed = decisions != metadata.durability_decisions;
         metadata.durability_decisions = decisions;
 
-        // A node that joins a cluster is a newcomer until it has heard from all members.
-        let stops_being_newcomer = metadata.is_newcomer && has_heard_all_members;
+        // A node that joins a cluster is a newcomer until it has heard from all members, and its stores serve.
+        let stops_being_newcomer = metadata.is_newcomer && has_settled;
         if stops_being_newcomer {
             metadata.is_newcomer = false;
         }

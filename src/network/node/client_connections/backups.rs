@@ -5,14 +5,11 @@
 
 use bytes::Bytes;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{RunningRequest, rate_limited};
-use crate::core::gossip::ReplicaKind;
 use crate::core::kv::FIRST_FORMAT;
 use crate::core::raft::{Failure, FailureReason};
-use crate::core::types::error::ErrorKind;
 use crate::core::types::limits::{BACKUP_CHUNK_BYTES, CLIENT_BACKUPS_MAX, crossed, exceeds, limit};
 use crate::network::node::backup::replica_parts;
 use crate::network::protocol::{ClientResponse, time_left};
@@ -42,18 +39,13 @@ impl RunningRequest {
     }
 
     pub(super) async fn stream_replica(&self) -> LastResponse {
-        let (crdt, kind) = (self.node.crdt(), ReplicaKind::Durable);
-        // A replica that is still joining must be reported before the client gives up.
-        _ = timeout(time_left(self.deadline) * 4 / 5, crdt.until_readable(kind)).await;
-        let replica = match crdt.replica(kind).await {
+        // A replica that is still copying must be reported before the client gives up.
+        let time_limit = time_left(self.deadline) * 4 / 5;
+        let replica = match self.node.crdt().replica_for_backup(time_limit).await {
             Ok(replica) => replica,
-            // This node runs without replicas.
-            Err(error) if error.kind() == ErrorKind::Invalid => return self.send_parts(None).await,
+            Err(_) if !self.node.crdt().has_replicas() => return self.send_parts(None).await,
             Err(error) => return Ok(ClientResponse::Error(error)),
         };
-        if let Err(error) = crdt.check_no_durable_store_waits() {
-            return Ok(ClientResponse::Error(error));
-        }
         self.send_parts(replica_parts(replica)).await
     }
 

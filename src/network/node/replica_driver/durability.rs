@@ -191,7 +191,7 @@ impl Stage {
     /// Returns true if a store has to wait until the node has fetched the `other` replica.
     pub fn waits_for(self, other: Option<&Replica>, is_joining: bool) -> bool {
         match self {
-            // A new store must not depend on members that are away.
+            // Among members that hear each other, a new store does not depend on one that is away.
             Self::New => is_joining,
             Self::Changed => {
                 other.is_none_or(|other| other.check_readable() == Err(ReplicaRejection::NotJoined))
@@ -251,7 +251,8 @@ impl DurabilityDecisions {
             match decision.stage {
                 Stage::New => {}
                 Stage::Changed => {
-                    settings.extend([kind, kind.other()].map(|it| pack(*name_hash, it)))
+                    settings.insert(pack(*name_hash, kind));
+                    settings.insert(pack(*name_hash, kind.other()));
                 }
                 Stage::Served => _ = settings.insert(pack(*name_hash, kind)),
             }

@@ -74,7 +74,7 @@ pub(in crate::network::node) struct PublishedReplicas {
     pub durability: Arc<DurabilityDecisions>,
     /// State of each replica, in the order of [`REPLICA_KINDS`].
     pub copy_states: [CopyState; 2],
-    /// The replicas that have no data yet, and are about to get it.
+    /// The replicas that have no data yet, while the running members may have some.
     pub joining: BTreeSet<ReplicaKind>,
     pub is_leaving: bool,
     /// Reason why the replicas have stopped. None while they run.
@@ -88,6 +88,17 @@ impl PublishedReplicas {
         // A replica rejects reads until it has received the data of the other nodes.
         replica.check_readable()?;
         Ok(replica)
+    }
+
+    fn copy_state(&self, kind: ReplicaKind) -> &CopyState {
+        let position = REPLICA_KINDS.iter().position(|listed| *listed == kind);
+        &self.copy_states[position.expect("both kinds are listed")]
+    }
+
+    /// Returns true while a durable store can't know whether it has left entries in the volatile replica.
+    fn does_durable_store_wait(&self) -> bool {
+        let kind = ReplicaKind::Durable;
+        self.durability.stages(kind).any(|stage| self.waits_for_other_replica(kind, stage))
     }
 
     /// Returns true while the node can't know whether a store has left entries in the other replica.
@@ -254,8 +265,7 @@ impl CrdtHandle {
         copies: &PublishedReplicas,
         kind: ReplicaKind,
     ) -> Option<String> {
-        let (_, state) = REPLICA_KINDS.iter().zip(&copies.copy_states).find(|it| *it.0 == kind)?;
-        let CopyState::WaitsFor { absent, .. } = state else { return None };
+        let CopyState::WaitsFor { absent, .. } = copies.copy_state(kind) else { return None };
         if absent.is_empty() || copies.readable_replica(kind).is_ok() {
             return None;
         }
@@ -284,9 +294,10 @@ impl CrdtHandle {
         let replica = self.replica(ReplicaKind::Durable).await?;
         let status = self.status().await;
         let status = status.ok_or_else(|| stopped_error(&self.published.borrow(), &self.alarm))?;
+        let durable = status.spaces.get(&ReplicaKind::Durable);
         let is_ahead = |member: &MemberId| {
             let is_up = status.sights.iter().any(|peer| peer.member == *member && peer.is_up);
-            let lag = status.spaces.get(&ReplicaKind::Durable).and_then(|it| it.lags.get(member));
+            let lag = durable.and_then(|durable| durable.lags.get(member));
             !is_up || lag.is_none_or(|lag| lag.missing > 0)
         };
         let members = Vec::from_iter(replica.other_members().filter(is_ahead));
@@ -332,20 +343,44 @@ impl CrdtHandle {
         self.with_replica(kind, Replica::clone)
     }
 
-    /// Fails while a durable store waits for its entries in the volatile replica, which a backup would lack.
-    pub(crate) fn check_no_durable_store_waits(&self) -> Result<()> {
+    /// Returns the durable replica for a backup, once it has what the members within reach had when this node started.
+    ///
+    /// Fails if that takes longer than `time_limit`, or if a durable store still has entries in the volatile replica.
+    pub(crate) async fn replica_for_backup(&self, time_limit: Duration) -> Result<Replica> {
         let kind = ReplicaKind::Durable;
+        self.check_node_has_replicas()?;
+        let deadline = Instant::now() + time_limit;
+        self.until_served(time_limit).await.map_err(|failure| failure.to_error())?;
+
+        // Only a replica that is copying changes by itself. One that waits for a member needs the operator.
+        let is_copying = |copies: &PublishedReplicas, kind: ReplicaKind| {
+            *copies.copy_state(kind) == CopyState::Copying
+        };
+        let has_settled = |copies: &PublishedReplicas| {
+            let awaits_old = copies.does_durable_store_wait() && is_copying(copies, kind.other());
+            copies.stop_reason.is_some() || !(is_copying(copies, kind) || awaits_old)
+        };
+        _ = timeout(time_left(deadline), self.published.clone().wait_for(has_settled)).await;
+
+        // The replica is read after its state, so it is at least as complete as that state says.
         let copies = self.published.borrow().clone();
-        if copies.durability.stages(kind).any(|stage| copies.waits_for_other_replica(kind, stage)) {
+        let replica = self.replica(kind).await?;
+        if is_copying(&copies, kind) {
+            let message = "the node still copies the CRDT stores; try again when it is ready";
+            return Err(Error::unavailable(message).with_cause(Cause::NotJoined));
+        }
+        if copies.does_durable_store_wait() {
             return Err(self.explain_with(&copies, kind.other(), ReplicaRejection::NotJoined));
         }
-        let Some(old) = copies.replicas.get(&kind.other()) else { return Ok(()) };
+        let Some(old) = copies.replicas.get(&kind.other()) else { return Ok(replica) };
         for namespace in old.map().keyspaces() {
-            if let Some(left) = self.left_behind(kind, namespace)? {
+            if let Some(left) = LeftBehind::find(old.map(), replica.map(), namespace, self.wall())
+                && copies.durability.stage(kind, namespace).is_some()
+            {
                 return Err(old_data_error(kind, namespace, &left));
             }
         }
-        Ok(())
+        Ok(replica)
     }
 
     /// Calls `read` on a CRDT replica, without copying the replica. Fails in the same cases as
@@ -503,6 +538,10 @@ impl CrdtHandle {
         // The task drops the sender when it ends.
         let mut published = self.published.clone();
         while published.changed().await.is_ok() {}
+    }
+
+    pub(in crate::network::node) const fn has_replicas(&self) -> bool {
+        self.has_disk
     }
 
     /// Returns an error if the node was started without CRDT replicas.

@@ -105,9 +105,8 @@ async fn backup_part(source: Source, is_replica: bool) -> Result<Option<Chunks>>
         }
         Source::Node(route) => match route.session().access() {
             ClusterAccess::Node(node) if is_replica => {
-                _ = timeout(PATIENCE, node.crdt().until_readable(Durable)).await;
-                node.crdt().check_no_durable_store_waits()?;
-                Box::new(replica_parts(node.crdt().replica(Durable).await?))
+                let replica = node.crdt().replica_for_backup(Backup::CATCH_UP_TIME).await?;
+                Box::new(replica_parts(replica))
             }
             ClusterAccess::Node(node) => {
                 of_machine(node.read(PATIENCE).await.map_err(|failure| failure.to_error())?)

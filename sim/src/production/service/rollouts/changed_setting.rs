@@ -96,6 +96,9 @@ impl Run<'_> {
         }
         self.restart_in_isolation(&entries).await?;
         self.expect_refusals(new, &entries).await?;
+        if old == Durable && self.cluster.rng.percent(50) {
+            self.ask_for_a_move_without_a_member(new).await?;
+        }
 
         self.copy(old, new, 100).await?;
         self.drop_old_entries_of_a_copy(old, new, &entries).await
@@ -225,7 +228,6 @@ impl Run<'_> {
         let listing = list(self.store(node, Who::Operator, old));
         let caller = self.cluster.caller(&[node]);
         let old_entries = caller.call("lists the old entries".to_owned(), listing).await?;
-        // The last key lasts, because a replica without live entries refuses deletes.
         let keys = old_entries.iter().map(|entry| entry.key.as_str().to_owned()).collect();
         self.delete(node, Who::Operator, old, keys).await?;
         self.until_all_answer(new, &Answer::Serves(entries.clone())).await?;
@@ -259,7 +261,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Restarts a node, and lists the store before the node can hear the others.
+    /// Restarts a node behind a partition, and lists the store there until the partition heals.
     async fn restart_in_isolation(&mut self, entries: &Entries) -> Checked {
         let nodes = self.cluster.running();
         let node = self.cluster.rng.pick(&nodes);
@@ -273,12 +275,33 @@ impl Run<'_> {
         let both_ways = BTreeSet::from_iter(links.flat_map(|link| [link, link.reversed()]));
         self.cluster.proxy.set_blocked_links(both_ways);
         self.start(node).await;
-        sleep(Duration::from_millis(self.cluster.rng.between(100, 1_000))).await;
-        self.expect_nothing_but(entries, &[node]).await?;
+        // A long partition outlasts each timeout after which the node takes a member for absent.
+        let heals_at = now() + Duration::from_secs(self.cluster.rng.pick(&[0, 8, 25]));
+        loop {
+            sleep(Duration::from_millis(self.cluster.rng.between(100, 1_000))).await;
+            self.expect_nothing_but(entries, &[node]).await?;
+            if now() > heals_at {
+                break;
+            }
+        }
 
         self.cluster.proxy.end_faults();
         self.cluster.until_ready(node, START_TIME).await?;
         self.expect_spread_votes().await
+    }
+
+    /// Checks that no move begins while a member is away, which may have durable writes of its own.
+    async fn ask_for_a_move_without_a_member(&mut self, new: ReplicaKind) -> Checked {
+        let away = self.cluster.rng.pick(&self.cluster.running());
+        self.stop(away).await?;
+        let node = self.cluster.rng.pick(&self.cluster.running());
+        self.until_answer(node, Who::Operator, new, &Answer::refusal("old_data_away")).await?;
+
+        self.start(away).await;
+        self.cluster.until_ready(away, START_TIME).await?;
+        self.expect_spread_votes().await?;
+        sleep(SPREAD_TIME).await;
+        Ok(())
     }
 
     /// Checks that programs with either setting get the current entries or an error.

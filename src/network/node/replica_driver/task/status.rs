@@ -85,11 +85,12 @@ impl ReplicaDriver {
         }
     }
 
-    /// Returns the replicas that have no data yet, and are about to get it.
+    /// Returns the replicas that have no data yet, while the running members may have some.
     pub(super) fn joining_replicas(&self) -> BTreeSet<ReplicaKind> {
+        let is_sole_voter = self.context.members.borrow().is_sole_voter;
         let is_joining = |kind: &ReplicaKind| {
-            let replica = self.gossip_node.replica(*kind);
-            replica.is_none_or(|replica| self.gossip_node.copy_state(*kind).is_joining(replica))
+            let Some(replica) = self.gossip_node.replica(*kind) else { return true };
+            self.gossip_node.copy_state(*kind).is_joining(replica, is_sole_voter)
         };
         REPLICA_KINDS.into_iter().filter(is_joining).collect()
     }
