@@ -90,7 +90,12 @@ impl Scenario {
                 overrides::add_replicas,
             ),
             build("locks", "clients compete for a lock", LOCKS, overrides::several_nodes),
-            build("upgrade", "nodes get a newer release", UPGRADE, overrides::membership_changes),
+            build(
+                "upgrade",
+                "the cluster begins in an older format",
+                UPGRADE,
+                overrides::membership_changes,
+            ),
             build("outages", "faults outlast all timeouts", OUTAGES, overrides::slow_snapshots)
                 .aimed_at(Aim::LongOutages),
             build(

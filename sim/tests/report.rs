@@ -40,23 +40,20 @@ mod with_mutants {
 
     #[test]
     fn every_cluster_mutant_is_caught() {
-        // A run of `upgrade` is long, so the search starts at a seed that is known to find the bug.
+        // The search starts at a seed that is known to find the bug.
         let scenarios = BTreeMap::from([
             ("cluster id is saved before the first snapshot", ("founding", 1)),
+            ("command precedes the switch", ("upgrade", 1)),
             ("counter wraps around", ("restarts", 1)),
-            ("deadline reaches an older node", ("upgrade", 1)),
-            ("format switches without the learners", ("upgrade", 16)),
             ("idle leader expires no keys", ("ttl", 1)),
-            ("increment reaches an older node", ("upgrade", 1)),
             ("increment renews the deadline", ("restarts", 1)),
-            ("new leader forgets the format", ("upgrade", 3)),
+            ("new leader assumes the switch", ("upgrade", 1)),
             ("new member gets a snapshot that lacks it", ("partitions", 2)),
             ("queued replica records count as durable", ("crdt", 1)),
             ("recovery returns to an earlier term", ("lost-majority", 1)),
             ("repeated read request confirms newer reads", ("races", 10)),
             ("replicated deadline is rounded up", ("crdt", 1)),
             ("response from before a restart is accepted", ("disks", 1)),
-            ("shape is forwarded to an older leader", ("upgrade", 2)),
             ("tick counts twice", ("crash-recovery", 1)),
         ]);
         assert!(scenarios.keys().eq(plimsoll::mutant::CLUSTER), "each bug has a scenario");

@@ -14,7 +14,7 @@ const STORES: [&str; 2] = ["deployments", "crdt-durable:documents"];
 const GET: [&str; 3] = ["get", "deployments", "k"];
 
 impl Processes {
-    fn set_join_addrs(&self, node: usize, others: &[usize]) {
+    pub fn set_join_addrs(&self, node: usize, others: &[usize]) {
         let addresses: Vec<_> = others.iter().map(|it| self.member_address(*it)).collect();
         self.edit(node, |line| match line.split_once(": ") {
             Some((field @ "    join_addrs", _)) => format!("{field}: {addresses:?}"),
@@ -23,7 +23,7 @@ impl Processes {
         });
     }
 
-    fn erase(&mut self, node: usize) {
+    pub fn erase(&mut self, node: usize) {
         self.kill(node);
         std::fs::remove_dir_all(self.folder.path().join(format!("c/n{}/data", node + 1))).unwrap();
     }
@@ -34,7 +34,7 @@ impl Processes {
         self.succeed(node, &["restore", "saved", "--config", &config]);
     }
 
-    fn become_one_cluster(&self) {
+    pub fn become_one_cluster(&self) {
         (0..3).for_each(|node| assert_eq!(self.succeed(node, &GET), "v"));
         self.wait(PATIENCE, || match self.cli(&["status"]) {
             (true, text) if text.matches("follower").count() == 2 => Ok(()),
@@ -43,7 +43,7 @@ impl Processes {
     }
 
     /// Requires that a command never succeeds at these nodes, and soon names the way out.
-    fn assert_refused(&self, nodes: &[usize], arguments: &[&str]) {
+    pub fn assert_refused(&self, nodes: &[usize], arguments: &[&str]) {
         self.wait(PATIENCE, || {
             let (is_done, text) = self.cli_at(nodes.iter().copied(), arguments);
             assert!(!is_done, "{arguments:?}: {text}\n{}", self.logs());

@@ -1,35 +1,20 @@
-//! Nodes and clients of this release, together with those of a release that has format version 1.
+//! Nodes and clients of this release, together with those of the last one.
 //!
-//! `PLIMSOLL_OLD` names the older program; `.ci/old-release` builds it.
-//! `PLIMSOLL_UPGRADE_FROM` names a program of any release for the upgrade under load.
-//! The tests with `last_release` in their name need that variable, and a release with format version 3.
+//! `PLIMSOLL_OLD` names the program of the last release; `.ci/old-release` builds it.
 
 use std::path::Path;
 use std::process::{Child, Stdio};
-use std::time::Duration;
-
-use plimsoll::client::Client;
-use plimsoll::clock::UnixMillis;
-use plimsoll::cluster::{ClusterAccess, ClusterSession};
-use plimsoll::entry::{Key, PutOptions, Ttl};
-use plimsoll::keyspace::Keyspace;
-use plimsoll::kv::NEWEST_FORMAT;
-use plimsoll::store::{RaftStore, Store as _};
 
 use crate::helpers::load::Load;
-use crate::support::processes::{PATIENCE, Processes};
+use crate::replica_restarts::{prints, readyz_says};
+use crate::support::processes::{PATIENCE, Processes, SNAPSHOT_THRESHOLD};
 use crate::support::program::{PLIMSOLL as NEW, command, ended};
 use crate::support::wait::wait_until;
 
 const DOCUMENT: &str = r#"{"owner":null,"tags":[]}"#;
-/// The document without its shape.
-const PLAIN: &str = r#"{"tags":{}}"#;
-const ONE_NODE: &str = "version: '1.0'
-namespace: app
-entries: [{name: deployments, kind: store.kv.raft, namespace: deployments}]
-cluster: {enabled: true, raft: {data_dir: data}}";
 const STORES: [&str; 2] = ["deployments", "crdt-durable:documents"];
-const SWITCHED: &str = "has switched to a new format version";
+const SWITCHED: &str = "format=4";
+const INSTALLED: &str = "has installed a snapshot";
 
 fn old_program() -> String {
     std::env::var("PLIMSOLL_OLD").expect("this test needs PLIMSOLL_OLD; see .ci/old-release")
@@ -39,6 +24,12 @@ impl Processes {
     fn with(&mut self, program: &str) -> &mut Self {
         program.clone_into(&mut self.program);
         self
+    }
+
+    fn restart_with(&mut self, program: &str, node: usize) {
+        self.kill(node);
+        self.with(program).run(node);
+        self.catches_up(node);
     }
 
     /// Repeats a command at one node until it succeeds, and returns its output.
@@ -53,14 +44,30 @@ impl Processes {
         self.wait(PATIENCE, || self.log(node).contains(text).then_some(()).ok_or(text.to_owned()));
     }
 
-    /// Writes the document at each node, and checks what each node returns.
-    fn assert_document_becomes(&self, expected: &str) {
+    /// Keeps a node down until the leader's log no longer has what it lacks.
+    fn restart_with_a_snapshot(&mut self, program: &str, node: usize, load: &Load) {
+        let installed = |cluster: &Self| cluster.log(node).matches(INSTALLED).count();
+        let count_before = installed(self);
+        for _ in 0..5 {
+            self.kill(node);
+            load.wait_for_more(8 * SNAPSHOT_THRESHOLD);
+            self.with(program).run(node);
+            self.catches_up(node);
+            if installed(self) > count_before {
+                return;
+            }
+        }
+        panic!("the node has needed no snapshot:\n{}", self.logs());
+    }
+
+    /// Writes the document at each node, and reads it at each node.
+    fn assert_documents_come_back(&self, prefix: &str) {
         for store in STORES {
             for writer in 0..3 {
-                let key = format!("{writer} {expected}");
+                let key = format!("{prefix} {writer}");
                 self.succeed(writer, &["set", "--json", store, &key, DOCUMENT]);
                 for reader in 0..3 {
-                    assert_eq!(self.succeed(reader, &["get", store, &key]), expected, "{store}");
+                    assert_eq!(self.succeed(reader, &["get", store, &key]), DOCUMENT, "{store}");
                 }
             }
         }
@@ -68,197 +75,119 @@ impl Processes {
 }
 
 #[test]
-#[ignore = "needs an older release in PLIMSOLL_OLD"]
-fn cluster_switches_after_its_last_member_is_upgraded() {
+#[ignore = "needs the last release in PLIMSOLL_OLD"]
+fn history_stays_linearizable_during_an_upgrade_and_on_the_way_back() {
     let old = old_program();
-    let mut cluster = Processes::made();
-    cluster.with(&old).run_all();
-    cluster.succeed(0, &["set", "deployments", "from before", "kept"]);
-
-    // A newer and an older node lead in turn.
-    for node in [0, 1] {
-        cluster.kill(node);
-        cluster.with(NEW).run(node);
-        cluster.lead(2 * node);
-        cluster.assert_document_becomes(PLAIN);
-    }
-    let warns =
-        |node| cluster.succeed(node, &["backup", "saved"]).contains("no data of store.kv.crdt");
-    assert!(warns(2) && !warns(0), "only the older node can't send its CRDT stores");
-    cluster.become_equal();
-    assert!(!cluster.logs().contains(SWITCHED));
-
-    // Until the switch, a node can return to the older release.
-    cluster.kill(0);
-    cluster.with(&old).run(0);
-    cluster.become_equal();
-
-    for node in [0, 2] {
-        cluster.kill(node);
-        cluster.with(NEW).run(node);
-        cluster.catches_up(node);
-    }
-    (0..3).for_each(|node| cluster.wait_for_log(node, SWITCHED));
-    cluster.assert_document_becomes(DOCUMENT);
-    assert_eq!(cluster.succeed(0, &["get", "deployments", "from before"]), "kept");
-    cluster.become_equal();
-}
-
-#[test]
-#[ignore = "needs an older release in PLIMSOLL_OLD"]
-fn history_stays_linearizable_during_an_upgrade() {
-    let old = std::env::var("PLIMSOLL_UPGRADE_FROM").unwrap_or_else(|_| old_program());
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let mut cluster = Processes::made();
     cluster.snapshot_often();
     cluster.with(&old).run_all();
-    cluster.serves();
+    cluster.lead(2);
     cluster.succeed(0, &["set", STORES[1], "from before", "kept"]);
     let load = Load::start(runtime.handle(), 6, |number| cluster.client_options(number % 3));
-    std::thread::sleep(Duration::from_secs(1));
-    for node in 0..3 {
-        cluster.kill(node);
-        cluster.with(NEW).run(node);
-        cluster.catches_up(node);
-        // A newer node leads, and then the last of the older ones.
+
+    // Under the older leader, the state stays in format version 2, also in the newer node's snapshots.
+    cluster.restart_with_a_snapshot(NEW, 0, &load);
+    load.wait_for_more(4 * SNAPSHOT_THRESHOLD);
+    cluster.restart_with(&old, 0);
+    cluster.restart_with(NEW, 0);
+    assert!(!cluster.logs().contains(SWITCHED), "{}", cluster.logs());
+
+    cluster.lead(0);
+    (0..3).for_each(|node| cluster.wait_for_log(node, SWITCHED));
+    cluster.restart_with_a_snapshot(&old, 1, &load);
+    for (node, program) in [(1, NEW), (0, &old), (0, NEW), (2, NEW)] {
+        cluster.restart_with(program, node);
         for leader in [node, 2] {
             cluster.lead(leader);
-            std::thread::sleep(Duration::from_secs(1));
+            load.wait_for_more(100);
         }
     }
-    (0..3).for_each(|node| cluster.wait_for_log(node, "format=2"));
-    load.wait_for(100);
-    let done = load.finish(runtime.handle(), || cluster.logs());
-    assert!(done.done > 100, "{done:?}");
+    load.finish(runtime.handle(), || cluster.logs());
     cluster.become_equal();
     assert_eq!(cluster.succeed(2, &["get", STORES[1], "from before"]), "kept");
 }
 
 #[test]
-#[ignore = "needs an older release in PLIMSOLL_OLD"]
-fn older_client_gets_the_values_that_it_knows() {
+#[ignore = "needs the last release in PLIMSOLL_OLD"]
+fn leader_switches_while_a_member_of_the_last_release_is_away() {
     let old = old_program();
-    let mut cluster = Processes::start();
-    let before = cluster.succeed(0, &["list", "--position", "deployments"]);
-    for store in STORES {
-        cluster.succeed(0, &["set", "--json", store, "k", DOCUMENT]);
-        assert_eq!(cluster.succeed(0, &["get", store, "k"]), DOCUMENT);
-    }
+    let mut cluster = Processes::made();
+    cluster.with(&old).run_all();
+    cluster.assert_documents_come_back("before");
+    (0..3).for_each(|node| cluster.kill(node));
 
-    cluster.with(&old);
-    for store in STORES {
-        assert_eq!(cluster.succeed(0, &["get", store, "k"]), PLAIN);
-        assert_eq!(cluster.succeed(0, &["list", store]), format!("k\t{PLAIN}"));
-        cluster.succeed(0, &["set", store, "from an older client", "1"]);
-    }
-    let change = cluster.succeed(0, &["watch", "deployments", "--after", &before, "--count", "1"]);
-    assert!(change.contains(PLAIN), "{change}");
+    cluster.run(1);
+    cluster.with(NEW).run(0);
+    cluster.lead(0);
+    (0..2).for_each(|node| cluster.wait_for_log(node, SWITCHED));
+    let line = r#"{"key":"k","value":1,"expires_at":4000000000.123}"#;
+    std::fs::write(cluster.folder.path().join("line"), line).unwrap();
+    cluster.succeed(1, &["import", "exact", "line"]);
 
-    // Each release restores its own backup, and the newer one also that of the older.
-    for (writer, restorer, expected) in
-        [(&*old, &*old, PLAIN), (&old, NEW, PLAIN), (NEW, NEW, DOCUMENT)]
-    {
-        let folder = tempfile::tempdir().unwrap();
-        let backup = folder.path().join("backup");
-        cluster.with(writer).succeed(0, &["backup", backup.to_str().unwrap()]);
-        let run = |arguments: &[&str]| {
-            let output = command(restorer, &folder, arguments).output().unwrap();
-            assert!(output.status.success(), "{output:?}");
-            String::from_utf8(output.stdout).unwrap()
-        };
-        std::fs::write(folder.path().join("one.yaml"), ONE_NODE).unwrap();
-        run(&["restore", "backup", "--config", "one.yaml"]);
-        assert_eq!(
-            run(&["get", "app:deployments", "k", "--config", "one.yaml"]).trim_end(),
-            expected
-        );
-    }
-}
-
-#[test]
-#[ignore = "needs an older release in PLIMSOLL_OLD"]
-fn older_node_is_refused_after_the_switch() {
-    let old = old_program();
-    let mut cluster = Processes::places(4, 3);
-    (0..3).for_each(|node| cluster.run(node));
-    (0..3).for_each(|node| cluster.wait_for_log(node, SWITCHED));
-
-    cluster.with(&old).run(3);
-    cluster.wait_for_log(3, &format!("the peer uses version {NEWEST_FORMAT} of the protocol"));
-    cluster.wait_for_log(0, "n4 runs an older release of Plimsoll");
-    assert!(!cluster.with(NEW).succeed(0, &["member", "list"]).contains("n4"));
-
-    cluster.kill(2);
     cluster.with(&old).run(2);
-    let (status, last_line) = cluster.ended(2);
-    assert!(!status.success() && last_line.contains("another version"), "{last_line}");
-
-    // The refused nodes have lost nothing.
-    cluster.kill(3);
-    cluster.with(NEW).run(2);
-    cluster.run(3);
+    assert!(cluster.succeed(2, &["export", "exact"]).contains("4000000000.123"));
+    cluster.assert_documents_come_back("after");
     cluster.become_equal();
 }
 
 #[test]
-#[ignore = "needs an older release in PLIMSOLL_OLD"]
-fn first_write_to_an_older_folder_keeps_its_shape() {
+#[ignore = "needs the last release in PLIMSOLL_OLD"]
+fn nodes_of_both_releases_found_one_cluster() {
     let old = old_program();
-    for store in ["app:deployments", "app:sessions", "app:records"] {
-        let folder = tempfile::tempdir().unwrap();
-        let run = |program: &str, arguments: &[&str]| {
-            let output = command(program, &folder, arguments).output().unwrap();
-            assert!(output.status.success(), "{output:?}");
-            String::from_utf8(output.stdout).unwrap()
-        };
-        run(&old, &["set", "--json", store, "old", DOCUMENT]);
-        run(NEW, &["set", "--json", store, "new", DOCUMENT]);
-        assert_eq!(run(NEW, &["list", store]), format!("new\t{DOCUMENT}\nold\t{PLAIN}\n"));
-        if store == "app:records" {
-            assert_eq!(run(&old, &["list", store]), format!("new\t{PLAIN}\nold\t{PLAIN}\n"));
-        }
+    let mut cluster = Processes::made();
+    for (node, program) in [(0, &*old), (1, NEW), (2, &old)] {
+        cluster.with(program).run(node);
+    }
+    for (leader, client) in [(0, NEW), (1, &old)] {
+        cluster.with(client).lead(leader);
+        cluster.assert_documents_come_back(&leader.to_string());
+        cluster.become_equal();
     }
 }
 
 #[test]
-#[ignore = "needs an older release in PLIMSOLL_OLD"]
-fn deadline_is_exact_once_no_older_member_is_left_during_an_upgrade() {
-    const DEADLINE: UnixMillis = UnixMillis(4_000_000_000_000);
-    let old = std::env::var("PLIMSOLL_UPGRADE_FROM").unwrap_or_else(|_| old_program());
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let mut cluster = Processes::made();
-    cluster.with(&old).run_all();
-    for upgraded in 0..3 {
-        cluster.kill(upgraded);
-        cluster.with(NEW).run(upgraded);
-        cluster.catches_up(upgraded);
-        cluster.lead(2 * (upgraded % 2));
-        assert!(!cluster.logs().contains("format=3"));
-        for node in 0..3 {
-            let entry = runtime.block_on(async {
-                let access = ClusterAccess::Client(Client::new(cluster.client_options(node)));
-                let store =
-                    RaftStore::new(ClusterSession::new(access).into(), Keyspace::new("s").unwrap());
-                let ttl = Some(Ttl::until(DEADLINE, UnixMillis(DEADLINE.0 - 60_000)));
-                store
-                    .put(
-                        Key::new("k").unwrap(),
-                        1.into(),
-                        PutOptions { ttl, ..PutOptions::default() },
-                    )
-                    .await
-            });
-            assert_eq!(entry.unwrap().expires_at.unwrap() == DEADLINE, upgraded == 2);
+#[ignore = "needs the last release in PLIMSOLL_OLD"]
+fn empty_founder_notices_a_cluster_of_the_other_release() {
+    let old = old_program();
+    for (founder, others) in [(&*old, NEW), (NEW, &old)] {
+        let mut cluster = Processes::made();
+        cluster.set_join_addrs(0, &[]);
+        cluster.with(others).run(0);
+        cluster.succeed(0, &["set", "deployments", "k", "v"]);
+        for node in [1, 2] {
+            cluster.set_join_addrs(node, &[0]);
+            cluster.run(node);
         }
-        cluster.become_equal();
+        cluster.become_one_cluster();
+
+        cluster.erase(0);
+        cluster.with(founder).run(0);
+        cluster.assert_refused(&[0], &["set", "deployments", "k", "lost"]);
     }
-    cluster.wait_for_log(1, "format=3");
-    cluster.succeed(1, &["set", "deployments", "synced after the identity", "1"]);
-    cluster.kill(1);
-    cluster.with(&old).run(1);
-    assert!(cluster.ended(1).1.contains("another version"));
-    assert_eq!(cluster.succeed(0, &["get", "s", "k"]), "1");
-    cluster.succeed(0, &["backup", "saved"]);
+}
+
+#[test]
+#[ignore = "needs the last release in PLIMSOLL_OLD"]
+fn entries_move_to_the_durable_replica_beside_a_node_of_the_last_release() {
+    let old = old_program();
+    let mut cluster = Processes::made();
+    (0..3).for_each(|node| cluster.set_durable(node, false));
+    cluster.with(&old).run_all();
+    cluster.succeed(0, &["set", "app:sessions", "k", "v"]);
+
+    // The last step is a way back, with a folder that has both settings saved.
+    for (node, program) in [(0, NEW), (1, NEW), (2, NEW), (2, &old)] {
+        cluster.stop_cleanly(node);
+        cluster.set_durable(node, true);
+        cluster.with(program).run(node);
+        readyz_says(&cluster, node, "200 OK");
+    }
+    prints(cluster.with(NEW), 0, &["get", "app:sessions", "k"], "plimsoll copy");
+    cluster.succeed(0, &["copy", "crdt:sessions", "crdt-durable:sessions"]);
+    for node in 0..3 {
+        assert_eq!(cluster.succeed(node, &["get", "app:sessions", "k"]), "v");
+    }
 }
 
 /// A process that increments a counter while its file exists, and requires that the deadline stays.
@@ -305,16 +234,14 @@ impl Worker {
 }
 
 #[test]
-#[ignore = "needs the last release in PLIMSOLL_UPGRADE_FROM"]
+#[ignore = "needs the last release in PLIMSOLL_OLD"]
 fn workers_of_a_folder_move_from_the_last_release_and_back() {
-    let (old, folder) =
-        (std::env::var("PLIMSOLL_UPGRADE_FROM").unwrap(), tempfile::tempdir().unwrap());
+    let old = old_program();
+    let folder = tempfile::tempdir().unwrap();
     let start = |program| Worker::start(program, folder.path(), "app:deployments", &[]);
     let (mut workers, mut count) = (vec![start(&old), start(&old)], 0);
     for program in [NEW, &old, NEW, &old, &old] {
         workers.push(start(program));
-        // Without an older worker, an increment would switch the format after 2 s.
-        std::thread::sleep(std::time::Duration::from_secs(3));
         count += workers.remove(0).stop();
     }
     count += workers.into_iter().map(Worker::stop).sum::<u64>();
@@ -323,9 +250,9 @@ fn workers_of_a_folder_move_from_the_last_release_and_back() {
 }
 
 #[test]
-#[ignore = "needs the last release in PLIMSOLL_UPGRADE_FROM"]
+#[ignore = "needs the last release in PLIMSOLL_OLD"]
 fn counter_stays_exact_while_nodes_move_from_the_last_release_and_back() {
-    let old = std::env::var("PLIMSOLL_UPGRADE_FROM").unwrap();
+    let old = old_program();
     let mut cluster = Processes::made();
     cluster.with(&old).run_all();
     cluster.serves();
@@ -338,15 +265,12 @@ fn counter_stays_exact_while_nodes_move_from_the_last_release_and_back() {
     let options = ["--config", "client.yaml"];
     let workers = [&old, NEW].map(|it| Worker::start(it, cluster.folder.path(), "app:s", &options));
     for (node, program) in [(0, NEW), (1, NEW), (0, &old), (0, NEW), (2, NEW)] {
-        cluster.kill(node);
-        cluster.with(program).run(node);
-        cluster.catches_up(node);
+        cluster.restart_with(program, node);
         for leader in [node, 2] {
             cluster.lead(leader);
             workers.iter().for_each(Worker::counts_on);
         }
     }
-    cluster.wait_for_log(1, "format=4");
     workers.iter().for_each(Worker::counts_on);
     let count: u64 = workers.into_iter().map(Worker::stop).sum();
     assert_eq!(cluster.succeed(0, &["get", "deployments", "n"]), count.to_string());

@@ -2,9 +2,7 @@
 
 use plimsoll::entry::{Condition, Key, Ttl};
 use plimsoll::keyspace::Keyspace;
-use plimsoll::kv::{
-    Action, Command, CommandResult, Increment, NEWEST_FORMAT, QualifiedKey, SessionStamp, Write,
-};
+use plimsoll::kv::{Action, Command, CommandResult, Increment, QualifiedKey, SessionStamp, Write};
 use plimsoll::raft::{Options, RaftId, Request, RequestId, Success};
 use plimsoll::value::{Encoded, Value};
 
@@ -86,35 +84,30 @@ fn log_grows_to_the_size_of_a_large_snapshot() {
 }
 
 #[test]
-fn increment_that_an_older_member_has_prevented_stays_without_effect() {
+fn increment_that_an_older_leader_has_declined_stays_without_effect() {
     let (mut cluster, at) = led(3, Options::default());
-    let older = RaftId(at.0 % 3 + 1);
-    for id in (1..=3).map(RaftId) {
-        let format = if id == older { 3 } else { NEWEST_FORMAT };
-        cluster.with(at, |node, _| node.handle_known_format(id, format));
-    }
     let opened = execute(&mut cluster, at, Command::new(Action::OpenSession));
     let CommandResult::SessionOpened(session) = opened else { panic!() };
-    let add = |cluster: &mut Cluster, seq| {
-        let write = put(0, &5.into(), 0, Increment::condition(true));
+    let add = |cluster: &mut Cluster, seq, condition| {
+        let write = put(0, &5.into(), 0, condition);
         let session = Some(SessionStamp { session, seq, low: 0 });
         execute(cluster, at, Command { session, action: Action::Write { write, make_room: false } })
     };
-    let declined = add(&mut cluster, 0);
+    // A leader of 0.1.3 logs this in place of the increment.
+    let declined = add(&mut cluster, 0, Increment::DECLINED);
     assert!(matches!(declined, CommandResult::Refused(_)), "{declined:?}");
-    assert_eq!(cluster.node(at).machine().format(), 2);
 
-    cluster.with(at, |node, _| node.handle_known_format(older, NEWEST_FORMAT));
-    assert_eq!(add(&mut cluster, 0), declined);
-    assert_eq!([1, 2, 1].map(|seq| add(&mut cluster, seq).sum().unwrap().1), [5, 10, 5]);
-    assert_eq!(cluster.node(at).machine().format(), 4);
+    let increment = Increment::condition(true);
+    assert_eq!(add(&mut cluster, 0, increment), declined);
+    let sums = [1, 2, 1].map(|seq| add(&mut cluster, seq, increment).sum().unwrap().1);
+    assert_eq!(sums, [5, 10, 5]);
 }
 
 #[cfg(deliberate_bugs)]
 #[test]
 fn mutants_of_costs_are_caught() {
     let tests = [
-        increment_that_an_older_member_has_prevented_stays_without_effect,
+        increment_that_an_older_leader_has_declined_stays_without_effect,
         expired_keys_go_without_waiting_for_further_ticks,
         expiry_keeps_up_with_thousands_of_puts_in_each_sync,
         log_grows_to_the_size_of_a_large_snapshot,

@@ -7,10 +7,8 @@ use crate::node;
 use plimsoll::mutant;
 
 /// Scripts can't express exact deadlines.
-const TESTS: [(&str, fn()); 2] = [
-    ("sleep", node::exact_deadline_stays_if_all_nodes_sleep_while_it_is_forwarded),
-    ("fast clock", node::update_from_a_fast_clock_waits_until_the_leader_has_met_all_members),
-];
+const TESTS: [(&str, fn()); 2] =
+    [("sleep", node::exact_deadline_stays_if_all_nodes_sleep_while_it_is_forwarded)];
 
 /// Returns the scripts and tests that fail with a mutant active.
 fn catchers(mutant: Option<&str>) -> Vec<String> {

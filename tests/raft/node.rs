@@ -123,62 +123,22 @@ pub(crate) fn exact_deadline_stays_if_all_nodes_sleep_while_it_is_forwarded() {
 }
 
 #[test]
-pub(crate) fn update_from_a_fast_clock_waits_until_the_leader_has_met_all_members() {
-    let mut cluster = elected(3);
-    let at = leader(&cluster);
-    let last = if at == C { B } else { C };
-    for id in [A, B, C].into_iter().filter(|id| *id != last) {
-        cluster.with(at, |node, _| node.handle_known_format(id, NEWEST_FORMAT));
-    }
-    write(&mut cluster, at, put_with("k", "v", &Shape::Implied, Ttl::from_ms(60_000).unwrap()));
-    let stored = |cluster: &Cluster| {
-        let key = KeyRef { keyspace: "app", key: b"k" };
-        let record = cluster.node(at).machine().get(key, UnixMillis(0)).unwrap();
-        (record.version, record.deadline.unwrap())
-    };
-    let update = |cluster: &Cluster, clock_error_ms| {
-        let (version, deadline) = stored(cluster);
-        let ttl = Ttl::until(deadline, cluster.now(at).wall.after(clock_error_ms));
-        let mut action = put_with("k", "new", &Shape::Implied, Some(ttl));
-        if let Action::Write { write: Write::Put { condition, .. }, .. } = &mut action {
-            *condition = Condition::Version(version);
-        }
-        action
-    };
-    let from_right_clock = update(&cluster, 0);
-    assert!(matches!(write(&mut cluster, at, from_right_clock), CommandResult::Written(_)));
+fn leader_switches_each_older_format_before_its_first_command_while_a_member_is_away() {
+    for format in 1..NEWEST_FORMAT {
+        let mut cluster = Cluster::in_format(format, 3, Options::default());
+        cluster.crash(C);
+        cluster.tick(40, None);
 
-    let (before, from_fast_clock) = (stored(&cluster), Command::new(update(&cluster, 50_000)));
-    cluster.request(at, Request::Write(from_fast_clock), 60_000);
-    cluster.tick(10, None);
-    assert_eq!(stored(&cluster), before);
-    cluster.with(at, |node, _| node.handle_known_format(last, NEWEST_FORMAT));
-    cluster.tick(10, None);
-    assert_ne!(stored(&cluster).0, before.0);
-    assert_eq!(stored(&cluster).1, before.1);
-}
+        let now = cluster.now(B).wall;
+        let deadline = now.after(60_000);
+        // The client's clock is fast, so the milliseconds alone would end the entry early.
+        let ttl = Ttl::until(deadline, now.after(50_000));
+        write(&mut cluster, B, put_with("k", "v", &Shape::Bytes, Some(ttl)));
 
-#[test]
-fn shape_waits_until_the_leader_has_met_all_members() {
-    for (format_of_last, kept) in [(NEWEST_FORMAT, Shape::Bytes), (1, Shape::Implied)] {
-        let mut cluster = elected(3);
-        let at = leader(&cluster);
-        let last = if at == C { B } else { C };
-        for id in [A, B, C].into_iter().filter(|id| *id != last) {
-            cluster.with(at, |node, _| node.handle_known_format(id, NEWEST_FORMAT));
-        }
-        let now = cluster.now(at).wall;
-        let deadline = Ttl::until(UnixMillis(now.0 + 60_000), now);
-        write(&mut cluster, at, put_with("expiring", "v", &Shape::Implied, Some(deadline)));
-
-        let shaped = Command::new(put_with("k", "v", &Shape::Bytes, None));
-        let request = cluster.request(at, Request::Write(shaped), 60_000);
-        cluster.tick(10, None);
-        assert!(cluster.response(at, request).is_none());
-        cluster.with(at, |node, _| node.handle_known_format(last, format_of_last));
-        cluster.tick(10, None);
-        let record = cluster.node(at).machine().get(KeyRef { keyspace: "app", key: b"k" }, now);
-        assert_eq!(record.unwrap().value.shape(), kept);
+        let machine = cluster.node(B).machine();
+        let record = machine.get(KeyRef { keyspace: "app", key: b"k" }, now).unwrap();
+        assert_eq!(machine.format(), NEWEST_FORMAT);
+        assert_eq!((record.value.shape(), record.deadline), (Shape::Bytes, Some(deadline)));
     }
 }
 

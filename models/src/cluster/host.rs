@@ -9,11 +9,11 @@ use std::sync::Arc;
 use plimsoll::clock::{Now, UnixMillis};
 use plimsoll::entry::{Condition, Key};
 use plimsoll::keyspace::Keyspace;
-use plimsoll::kv::{Action, Command, QualifiedKey, Write};
+use plimsoll::kv::{Action, Command, NEWEST_FORMAT, QualifiedKey, StateMachine, Write};
 use plimsoll::raft::steps::Observer;
 use plimsoll::raft::{
     Body, ClusterId, DiskWrite, Envelope, Identity, Member, MemberChange, Node, Options, Request,
-    RequestId, SavedSnapshot, SnapshotJob, Success, first_snapshot,
+    RequestId, SavedSnapshot, SnapshotJob, Success, first_snapshot_of,
 };
 use plimsoll::storage::Recovered;
 use plimsoll::value::{Encoded, Value};
@@ -65,7 +65,9 @@ impl Host {
         let mut durable = Recovered::default();
         if index < setup.founder_count() {
             let founders: Vec<_> = (0..setup.founder_count()).map(member).collect();
-            durable.snapshot = Some(first_snapshot(CLUSTER, EPOCH, START_TIME, &founders));
+            let machine = StateMachine::with_log_time(EPOCH, START_TIME);
+            assert_eq!(machine.format(), NEWEST_FORMAT, "the models check what production runs");
+            durable.snapshot = Some(first_snapshot_of(machine, CLUSTER, &founders));
         }
 
         let has_wrong_clock = setup.bounds.wrong_clocks > 0 && index == WRONG_CLOCK_NODE;

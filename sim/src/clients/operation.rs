@@ -402,7 +402,7 @@ impl OperationGenerator<'_> {
             return None;
         }
         let ttl_ms = rng.between(1, self.plan.ttl_ms_max);
-        // An upgraded node turns the shortest time to live into a deadline.
+        // The scenario `upgrade` turns the shortest time to live into a deadline.
         let ttl_ms = if self.plan.is_upgrade() && ttl_ms.is_multiple_of(4) { 1 } else { ttl_ms };
         Ttl::from_ms(ttl_ms).expect("the time to live is in range")
     }

@@ -7,7 +7,6 @@ use super::expiry::ExpiryChecker;
 use super::machine::StateMachineChecker;
 use super::membership::MembershipChecker;
 use super::raft::allowed_steps::StepChecker;
-use super::raft::known_format::ShapeChecker;
 use super::raft::{LastCheck, RaftChecker, term_grows};
 use crate::promises::Violation;
 
@@ -16,7 +15,6 @@ use crate::promises::Violation;
 pub(crate) struct Checker {
     pub raft: RaftChecker,
     pub steps: StepChecker,
-    pub shapes: ShapeChecker,
     pub machines: StateMachineChecker,
     pub expiry: ExpiryChecker,
     pub membership: MembershipChecker,

@@ -77,8 +77,8 @@ pub(crate) use raft::LastCheck;
 #[cfg(madsim)]
 pub(crate) use raft::allowed_steps::StepChecker;
 pub(crate) use raft::elections_have_a_cause::{CampaignMonitor, ELECTIONS_HAVE_A_CAUSE};
-pub(crate) use raft::known_format::{check_readable_by_older_node, check_switched};
 pub(crate) use raft::log_matching::EntryFingerprint;
+pub(crate) use raft::newest_format::{check_format_of_command, check_switched};
 pub(crate) use replicas::acknowledged_is_kept::check_record_is_synced;
 pub(crate) use replicas::no_alarm::{NO_INTERNAL_ERRORS, check_error_counters};
 pub(crate) use replicas::reads_the_newest::ClockReadings;
@@ -216,7 +216,7 @@ pub const PROMISES: &[Promise] = &[
     raft::term_grows::TERM_AND_COMMIT_NEVER_DECREASE,
     ELECTIONS_HAVE_A_CAUSE,
     raft::allowed_steps::ALLOWED_STEPS,
-    raft::known_format::KNOWN_FORMAT,
+    raft::newest_format::NEWEST_FORMAT_RUNS,
     durability::nothing_forgotten::NOTHING_FORGOTTEN,
     durability::nothing_invented::NOTHING_INVENTED,
     durability::durable_before_sent::DURABLE_BEFORE_SENT,

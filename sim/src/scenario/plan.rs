@@ -195,12 +195,12 @@ impl Plan {
         self.crdt != Parts::Raft as u64
     }
 
-    /// Returns true if the hosts begin with an older release, and are upgraded during the run.
+    /// Returns true if the cluster begins in an older format version.
     pub(crate) fn is_upgrade(&self) -> bool {
         self.scenario == "upgrade"
     }
 
-    /// Returns true if clients also send increments: where writes are repeated, or meet older nodes.
+    /// Returns true if clients also send increments: where writes are repeated, or the format switches.
     pub(crate) fn has_increments(&self) -> bool {
         matches!(self.scenario.as_str(), "restarts" | "membership" | "outages" | "upgrade")
     }

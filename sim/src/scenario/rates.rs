@@ -90,7 +90,7 @@ pub(super) const MEMBERSHIP: &[(FaultKind, RatePerMillion)] = &[
     (F::Drop, 10_000),
 ];
 
-/// Faults of the scenario `upgrade`. Each crash may upgrade a node, while leaders and members change.
+/// Faults of the scenario `upgrade`. Nodes crash, while leaders and members change.
 pub(super) const UPGRADE: &[(FaultKind, RatePerMillion)] = &[
     (F::Crash, 50_000),
     (F::CrashInWrite, 1_500),

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::core::kv::NEWEST_FORMAT;
+use crate::core::kv::{NEWEST_FORMAT, OLDEST_PEER_FORMAT};
 use crate::core::types::codec::DecodeError;
 use crate::core::types::limits::{FRAME_BYTES_MAX, GREETING_TEXT_BYTES_MAX};
 
@@ -105,6 +105,12 @@ impl fmt::Display for TransportError {
             Self::Cut { what } => write!(f, "the peer closed the connection within {what}"),
             Self::Foreign => f.write_str(
                 "the peer is not a node of Plimsoll: check the port",
+            ),
+            Self::Version { peer } if *peer < OLDEST_PEER_FORMAT => write!(
+                f,
+                "the peer uses version {peer} of the protocol, and this program needs version \
+                 {OLDEST_PEER_FORMAT}: upgrade all nodes and clients to Plimsoll 0.1.3 first, or stop \
+                 them all and start them with this release"
             ),
             Self::Version { peer } => write!(
                 f,

@@ -22,13 +22,13 @@ use std::time::Duration;
 use snow::{Builder, HandshakeState, StatelessTransportState};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::Connection;
 use super::error::TransportError;
 use super::greeting::{GREETING_BYTES_MAX, Greeting};
 use super::receiver::FrameReceiver;
 use super::record::new_pair;
 use super::secret::{Key, Secret};
 use super::sender::FrameSender;
+use super::{Connection, PEER_FORMATS};
 use crate::core::kv::{FIRST_FORMAT, NEWEST_FORMAT};
 use crate::core::types::limits::HANDSHAKE_MS_MAX;
 
@@ -47,7 +47,7 @@ const RESULT_TOO_MANY_CONNECTIONS: u8 = 2;
 /// Maximum number of bytes to discard while waiting for a rejected peer to close the connection.
 const DISCARDED_BYTES_MAX: usize = 16 << 10;
 
-/// Performs the handshake of the side that has opened the connection, for frames of format version 1.
+/// Performs the handshake of the side that has opened the connection, in the newest format version.
 /// [`connect`](super::connect) does the same for a TCP connection.
 ///
 /// # Errors
@@ -64,7 +64,7 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    initiate_for_format(FIRST_FORMAT, reader, writer, secret, greeting, timeout).await
+    initiate_for_format(NEWEST_FORMAT, reader, writer, secret, greeting, timeout).await
 }
 
 pub(super) async fn initiate_for_format<R, W>(
@@ -119,7 +119,7 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    // Every initiator understands the first version.
+    // Initiators recognize this answer by the version 1, which follows no look at theirs.
     let header = response_header(FIRST_FORMAT, RESULT_TOO_MANY_CONNECTIONS);
     Streams { reader, writer }.reject(&header).await;
 }
@@ -187,7 +187,8 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Streams<R, W> {
         // so that the peer can report both.
         let received = self.read().await?;
         let format = version_in(&received)?;
-        if !(FIRST_FORMAT..=NEWEST_FORMAT).contains(&format) {
+        // In version 1, a sole member of 0.1.3 asks whether another cluster exists.
+        if !PEER_FORMATS.contains(&format) && format != FIRST_FORMAT {
             self.reject(&preamble(NEWEST_FORMAT)).await;
             return Err(TransportError::Version { peer: format });
         }

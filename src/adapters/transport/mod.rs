@@ -50,7 +50,6 @@ mod secret;
 mod sender;
 #[cfg(simulated)]
 mod simulated_exchange;
-mod socket;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -59,7 +58,7 @@ use tokio::io::{ReadHalf, WriteHalf, split};
 use tokio::net::TcpStream;
 
 use crate::adapters::fork::{AsRawFd as _, Mark};
-use crate::core::kv::{FIRST_FORMAT, NEWEST_FORMAT};
+use crate::core::kv::{NEWEST_FORMAT, OLDEST_PEER_FORMAT};
 
 pub use error::TransportError;
 pub use greeting::{Greeting, Role};
@@ -89,14 +88,8 @@ impl Connection {
     }
 }
 
-/// Format versions that the side that opens a connection offers, from the oldest to the newest.
-pub(crate) type Formats = std::ops::RangeInclusive<u8>;
-
-/// Every format version that this release knows.
-pub(crate) const ALL_FORMATS: Formats = FIRST_FORMAT..=NEWEST_FORMAT;
-
-/// First format version in which a node confirms the bytes that it receives.
-pub(crate) const RECEIPTS_FORMAT: u8 = 4;
+/// Format versions in which this release talks to members and clients.
+const PEER_FORMATS: std::ops::RangeInclusive<u8> = OLDEST_PEER_FORMAT..=NEWEST_FORMAT;
 
 /// Time limits of a connection to a peer.
 #[derive(Clone, Copy, Debug)]
@@ -105,21 +98,17 @@ pub(crate) struct TimeLimits {
     pub attempt: Duration,
     /// Timeout for opening a TCP connection to one IP address of the peer.
     pub dial: Duration,
-    /// Time after which the operating system closes a connection if the peer does not acknowledge
-    /// data. None means the default of the system, about 15 minutes. Only Linux and Android support
-    /// this. It applies only to peers that are older than [`RECEIPTS_FORMAT`].
-    pub unacknowledged: Option<Duration>,
 }
 
 impl TimeLimits {
     /// Returns limits with one timeout for the whole attempt.
     pub const fn overall(timeout: Duration) -> Self {
-        Self { attempt: timeout, dial: timeout, unacknowledged: None }
+        Self { attempt: timeout, dial: timeout }
     }
 }
 
 /// Connects to `host:port` and sends `greeting`. If the host has several IP addresses, tries one
-/// after the other. A client gets frames of format version 1, and a peer the newest that both know.
+/// after the other. The connection has the newest format version that both sides know.
 ///
 /// # Errors
 /// If no address accepts the connection, the peer does not know the secret, or `timeout` has
@@ -130,13 +119,8 @@ pub async fn connect(
     greeting: &Greeting,
     timeout: Duration,
 ) -> Result<Connection, TransportError> {
-    let formats = match greeting.role {
-        Role::Peer => ALL_FORMATS,
-        // A program that matches the frames for clients must not get a kind that it doesn't expect.
-        Role::Client => FIRST_FORMAT..=FIRST_FORMAT,
-    };
     let (limits, names) = (TimeLimits::overall(timeout), Names::default());
-    within(timeout, connect_within(limits, formats, &names, address, secret, greeting)).await
+    within(timeout, connect_within(limits, &names, address, secret, greeting)).await
 }
 
 async fn within(
@@ -148,13 +132,12 @@ async fn within(
     tokio::time::timeout(timeout, Box::pin(connection)).await.unwrap_or(Err(timed_out))
 }
 
-/// Connects like [`connect`], with separate timeouts, and in the newest format that the peer knows.
+/// Connects like [`connect`], with separate timeouts.
 ///
 /// # Errors
 /// As [`connect`].
 pub(crate) async fn connect_within(
     limits: TimeLimits,
-    formats: Formats,
     names: &Names,
     address: &str,
     secret: &Secret,
@@ -164,10 +147,6 @@ pub(crate) async fn connect_within(
     let connect_in = |format, key| async move {
         let secret = &Secret::from_bytes(key);
         let stream = dial(address, found, limits).await?;
-        if let Some(limit) = limits.unacknowledged.filter(|_| format < RECEIPTS_FORMAT) {
-            // Systems without this option only take longer to detect a dead connection.
-            _ = socket::limit_unacknowledged(&stream, limit);
-        }
         let socket = stream.as_raw_fd();
         let (reader, writer) = split_without_delay(stream)?;
         let connection =
@@ -176,8 +155,8 @@ pub(crate) async fn connect_within(
     };
     let connection = async {
         for key in secret.valid() {
-            let result = match connect_in(*formats.end(), *key).await {
-                Err(TransportError::Version { peer }) if formats.contains(&peer) => {
+            let result = match connect_in(NEWEST_FORMAT, *key).await {
+                Err(TransportError::Version { peer }) if PEER_FORMATS.contains(&peer) => {
                     connect_in(peer, *key).await
                 }
                 result => result,

@@ -17,7 +17,7 @@ use crate::core::types::value::Encoded;
 
 /// Maximum difference between the deadlines of an entry and its copy, in milliseconds.
 ///
-/// A cluster with an older member counts the time to live from the write of the copy.
+/// A copy without an exact deadline counts its time to live from its write.
 const DEADLINES_APART_MS_MAX: u64 = 10_000;
 
 /// The entries that a store has left in the other replica.

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use super::call::{ActorId, Answer, BODY, Call, Operation, Reply, StoreId};
 use super::edition::Edition;
 use crate::core::kv::{
-    Action, Command, CommandResult, FreeSpace, NEWEST_FORMAT, QualifiedKey, Record, StateMachine,
-    Write, WriteResult,
+    Action, Command, CommandResult, FreeSpace, QualifiedKey, Record, StateMachine, Write,
+    WriteResult,
 };
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Condition, Ttl, Version};
@@ -556,9 +556,7 @@ pub fn is_injected(text: &str) -> bool {
 }
 
 fn empty_machine(store: StoreId) -> StateMachine {
-    let mut machine = StateMachine::with_log_time(store as u64 + 1, START);
-    machine.switch_format(0, NEWEST_FORMAT);
-    machine
+    StateMachine::with_log_time(store as u64 + 1, START)
 }
 
 const fn single(write: Write) -> Command {

@@ -22,7 +22,7 @@ use super::packed::Packed;
 use super::record::Record;
 use super::self_check::{Summary, check_command};
 use super::session::{Admission, CachedResult, Sessions};
-use super::wire::{FIRST_FORMAT, SHAPES_FORMAT};
+use super::wire::{NEWEST_FORMAT, SHAPES_FORMAT};
 use super::writes_hash::WritesHash;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::Writer;
@@ -79,8 +79,8 @@ impl StateMachine {
             epoch,
             revision: 0,
             log_time,
-            format: FIRST_FORMAT,
-            switched_at: None,
+            format: NEWEST_FORMAT,
+            switched_at: Some(0),
             entries: Entries::default(),
             sessions: Sessions::default(),
             history: History::default(),
@@ -115,7 +115,7 @@ impl StateMachine {
     ///
     /// Rejects the action if its session or sequence number is invalid.
     fn execute_once(&mut self, index: u64, session: SessionStamp, action: &Action) -> ApplyResult {
-        // Before the switch, nodes remove shapes, so two copies of a write may differ in them.
+        // Earlier releases removed shapes before the switch, so two copies of a write may differ in them.
         let writes_hash = self.switched_at.map(|switched_at| {
             let compares_shapes = session.session.opened_at_index() > switched_at;
             WritesHash::new(action.writes(), compares_shapes)

@@ -86,10 +86,8 @@ pub(crate) use watch_index::WatchIndex;
 pub(crate) use watch_index::{Subscription, WatchScanner};
 pub use wire::NEWEST_FORMAT;
 #[cfg(feature = "raft")]
-pub(crate) use wire::{DEADLINES_FORMAT, FIRST_FORMAT, INCREMENTS_FORMAT, SHAPES_FORMAT};
+pub(crate) use wire::{FIRST_FORMAT, OLDEST_PEER_FORMAT, SHAPES_FORMAT};
 
 #[doc(hidden)]
 pub use crate::core::types::increment::Increment;
 pub use crate::old_names::kv::*;
-#[cfg(feature = "node")]
-pub(crate) use format::reduce_put;

@@ -34,18 +34,15 @@ use crate::core::types::codec::{DecodeError, Reader, Writer};
 use crate::core::types::entry::{EventKind, Ttl, Version};
 use crate::core::types::value::Encoded;
 
-/// First format version, which every release knows.
+/// Format version of the first release, in which each cluster is founded.
 pub(crate) const FIRST_FORMAT: u8 = 1;
-/// Format version that adds shapes. Every cluster switches to it as soon as it can.
+/// Format version that adds shapes.
 pub(crate) const SHAPES_FORMAT: u8 = 2;
-/// Format version that adds puts with a deadline. A cluster switches to it for the first such put.
-pub(crate) const DEADLINES_FORMAT: u8 = 3;
-/// Format version that adds increments. A cluster switches to it for the first one.
-///
-/// It also adds puts that keep a deadline. Only requests have those, so they cause no switch.
-pub(crate) const INCREMENTS_FORMAT: u8 = DEADLINES_FORMAT + 1;
+/// Oldest format version of a member or a client. A leader switches an older state to it at once.
+#[cfg(feature = "raft")]
+pub(crate) const OLDEST_PEER_FORMAT: u8 = 4;
 /// Newest format version that this release knows.
-pub const NEWEST_FORMAT: u8 = INCREMENTS_FORMAT;
+pub const NEWEST_FORMAT: u8 = 4;
 
 pub use crate::old_names::kv::wire_functions::*;
 

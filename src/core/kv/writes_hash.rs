@@ -26,7 +26,7 @@ impl WritesHash {
             if !with_shapes && let Write::Put { value, .. } = &mut write {
                 *value = value.without_shape();
             }
-            // One copy of a write may have passed an older node, which declines an increment and removes a deadline.
+            // One copy of a write may have passed a leader of 0.1.3 before its switch, which declines an increment and removes a deadline.
             write.decline_increment();
             if let Write::Put { ttl: Some(ttl), .. } = &mut write {
                 *ttl = ttl.with_deadline(None);

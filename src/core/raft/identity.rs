@@ -21,7 +21,7 @@ use bytes::Bytes;
 
 use super::state::{MEMBER_BYTES_MIN, first_snapshot_at, read_member, write_member};
 use super::{ClusterId, Member, RaftId};
-use crate::core::kv::{FIRST_FORMAT, NEWEST_FORMAT};
+use crate::core::kv::{FIRST_FORMAT, NEWEST_FORMAT, OLDEST_PEER_FORMAT};
 use crate::core::storage::SnapshotMeta;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::{DecodeError, Reader, Writer};
@@ -90,13 +90,8 @@ impl Identity {
     /// Encodes this node identity for storage on disk. The encoding is deterministic.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        self.encode_for_format(FIRST_FORMAT)
-    }
-
-    /// Encodes the identity of a directory that has this format version.
-    pub(crate) fn encode_for_format(&self, format: u8) -> Bytes {
         let mut writer = Writer::with_capacity(64);
-        writer.byte(format);
+        writer.byte(OLDEST_PEER_FORMAT);
         writer.fixed(self.id.0);
         writer.unsigned(self.start);
         writer.optional_with(self.cluster, |writer, cluster| writer.fixed(cluster.0));

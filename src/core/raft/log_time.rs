@@ -106,11 +106,6 @@ impl LeaderClock {
         Some(if is_lag_ahead { deadline.after(expected.0 - median.0) } else { deadline })
     }
 
-    /// Returns true if a time to live that starts now ends well before a logged deadline.
-    pub(crate) fn ends_early(self, ttl_ms: u64, deadline: UnixMillis, now: Now) -> bool {
-        self.expected_wall_time(now).after(ttl_ms + RAFT_LAG_TOLERANCE_MS) < deadline
-    }
-
     fn expected_wall_time(self, now: Now) -> UnixMillis {
         UnixMillis(self.timestamp(now).0.saturating_add_signed(self.lag_ms))
     }

@@ -106,9 +106,9 @@ pub use request::{
 };
 #[cfg(feature = "node")]
 pub(crate) use request::{MAY_LOSE_WRITES, NO_LEADER, REMOVED};
-pub use state::first_snapshot;
 #[cfg(feature = "node")]
 pub(crate) use state::{FIRST_INDEX, MEMBER_BYTES_MIN, read_member, write_member};
+pub use state::{first_snapshot, first_snapshot_of};
 #[cfg(feature = "node")]
 pub(crate) use wire::{read_change, write_change};
 

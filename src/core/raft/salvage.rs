@@ -13,7 +13,8 @@ use super::recovery::{apply_entry, command_bytes, may_involve_other_members};
 use super::state::{FIRST_INDEX, SnapshotState};
 use super::{ClusterId, Identity, Member, RaftId, StartError};
 use crate::core::kv::{
-    Command, DamagedSnapshot, LogEntry, QualifiedKey, SHAPES_FORMAT, StateMachine, Write,
+    Command, DamagedSnapshot, FIRST_FORMAT, LogEntry, QualifiedKey, SHAPES_FORMAT, StateMachine,
+    Write,
 };
 use crate::core::storage::salvage::Report;
 use crate::core::storage::{Recovered, StoredEntry};
@@ -70,7 +71,8 @@ impl SalvagedMachine {
             }
             (Some((_, bytes)), _) => SnapshotState::decode(bytes),
             (None, Some(epoch)) => {
-                Ok(SnapshotState { index: FIRST_INDEX, machine: StateMachine::new(epoch), ..empty })
+                let machine = StateMachine::new(epoch).in_older_format(FIRST_FORMAT);
+                Ok(SnapshotState { index: FIRST_INDEX, machine, ..empty })
             }
             (None, None) => Ok(empty),
         };

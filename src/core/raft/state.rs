@@ -22,7 +22,7 @@ use bytes::Bytes;
 use raft::eraftpb::ConfState;
 
 use super::{ClusterId, Member, RaftId};
-use crate::core::kv::StateMachine;
+use crate::core::kv::{FIRST_FORMAT, StateMachine};
 use crate::core::storage::{HardState, SnapshotMeta};
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::{DecodeError, Reader, Writer};
@@ -206,13 +206,27 @@ pub(super) fn first_snapshot_at(
     start_time: UnixMillis,
     founders: &[Member],
 ) -> (SnapshotMeta, Bytes) {
-    assert!(!founders.is_empty(), "a cluster needs at least one founding member");
+    // The founders may run different releases, and must all build the same bytes.
+    let mut machine = StateMachine::with_log_time(epoch, start_time).in_older_format(FIRST_FORMAT);
+    machine.skip_to_revision(revision);
+    first_snapshot_of(machine, cluster, founders)
+}
 
-    // The state machine's clock ("log time") starts at `start_time`. The epoch is its random id.
-    let mut empty_machine = StateMachine::with_log_time(epoch, start_time);
-    empty_machine.skip_to_revision(revision);
-    let state =
-        SnapshotState::for_new_cluster(cluster, FIRST_INDEX, FIRST_TERM, founders, empty_machine);
+/// Returns the snapshot from which a cluster starts with this state machine.
+///
+/// With a new state machine, a test begins where the first leader has switched the format.
+///
+/// # Panics
+/// Panics if `founders` is empty.
+#[doc(hidden)]
+#[must_use]
+pub fn first_snapshot_of(
+    machine: StateMachine,
+    cluster: ClusterId,
+    founders: &[Member],
+) -> (SnapshotMeta, Bytes) {
+    assert!(!founders.is_empty(), "a cluster needs at least one founding member");
+    let state = SnapshotState::for_new_cluster(cluster, FIRST_INDEX, FIRST_TERM, founders, machine);
     (state.meta(), state.encode())
 }
 

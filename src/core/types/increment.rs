@@ -20,7 +20,7 @@ pub struct Increment {
 }
 
 impl Increment {
-    /// Condition that takes the place of an increment's for an older node. It never holds.
+    /// Condition that a leader of 0.1.3 puts in place of an increment's, until it has met all members. It never holds.
     pub const DECLINED: Condition = Condition::Version(Version::Unversioned);
 
     /// Returns the condition that makes the put of an integer an increment, outside of a transaction.

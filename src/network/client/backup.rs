@@ -46,26 +46,21 @@ impl Backup {
     }
 
     /// Passes the durable CRDT stores, or else the Raft stores, to `write` while that returns true.
-    ///
-    /// Returns false if the node is too old to send them.
     #[cfg(feature = "store")]
     pub(crate) async fn download_part(
         client: &Client,
         is_replica: bool,
         timeout: Duration,
         mut write: impl FnMut(Bytes) -> bool,
-    ) -> Result<bool> {
+    ) -> Result<()> {
         let connection = connect_to_any(client, deadline_after(timeout)).await?;
-        if is_replica && connection.receiver.format <= crate::core::kv::FIRST_FORMAT {
-            return Ok(false);
-        }
         let mut part = if is_replica {
             Self::request(connection, ClientRequest::ReplicaBackup, Self::CATCH_UP_TIME)?
         } else {
             Self::request(connection, ClientRequest::Backup, timeout)?
         };
         while part.next().await?.is_some_and(&mut write) {}
-        Ok(true)
+        Ok(())
     }
 
     fn request(

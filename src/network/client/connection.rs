@@ -33,7 +33,7 @@ use super::pending::{PendingRequest, PendingRequests, ResponseSender};
 use super::search::Search;
 use super::{Announced, BACKOFF_MAX, BACKOFF_MIN, KEEPALIVE_PERIOD, SILENCE_MAX};
 use crate::adapters::transport::{Arrival, Connection, FrameSender, TransportError};
-use crate::core::kv::FIRST_FORMAT;
+use crate::core::kv::NEWEST_FORMAT;
 use crate::core::raft::{ClusterId, Failure, FailureReason};
 use crate::core::types::error::{Cause, Outcome};
 use crate::core::types::limits::{CLIENT_WATCH_BYTES_MAX, crossed, exceeds, reaches};
@@ -154,7 +154,7 @@ impl ConnectionTask {
             path_test: PathTest::default(),
             connect_errors: String::new(),
             is_connected: false,
-            format: FIRST_FORMAT,
+            format: NEWEST_FORMAT,
             announced_lag_ms: 0,
             announced: Arc::default(),
             cluster: None,
@@ -397,13 +397,8 @@ impl ConnectionTask {
         {
             // The request may have been canceled, or may have timed out.
             let Some(pending) = self.pending.get(id) else { continue };
-            if let Some(response) = pending.request.response_of_older_node(self.format) {
-                self.pending.remove(id).expect("it is pending").complete(response);
-                continue;
-            }
             let timeout_ms = time_left(pending.deadline).as_millis() as u64;
             let request = pending.request.clone();
-            let request = request.in_format(self.format);
             let frame = ClientFrame::Request { id, timeout_ms, request }.encode();
 
             // The last node needs no test, because the client has no better one to go to.

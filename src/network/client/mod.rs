@@ -38,8 +38,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::adapters::transport::{
-    ALL_FORMATS, Connection, Greeting, Names, Role, Secret, TimeLimits, TransportError,
-    connect_within, local,
+    Connection, Greeting, Names, Role, Secret, TimeLimits, TransportError, connect_within, local,
 };
 use crate::core::kv::{Command, MachinePage, QualifiedKey, Record};
 use crate::core::raft::{Failure, FailureReason, MemberChange, RaftId};
@@ -638,7 +637,7 @@ impl ClientOptions {
             return local::connect(&socket, &greeting, CONNECT_TIMEOUT).await;
         }
         let limits = TimeLimits::overall(CONNECT_TIMEOUT);
-        connect_within(limits, ALL_FORMATS, names, address, &self.secret, &greeting).await
+        connect_within(limits, names, address, &self.secret, &greeting).await
     }
 }
 

@@ -90,7 +90,7 @@ impl ClusterAccess {
         }
     }
 
-    /// See `NodeHandle::settle`. A node of an older release returns false.
+    /// See `NodeHandle::settle`.
     pub(crate) async fn settle(&self, timeout: Duration) -> Result<bool> {
         match self {
             Self::Node(node) => node.settle(timeout).await.map_err(|failure| failure.to_error()),

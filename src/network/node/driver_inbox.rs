@@ -34,8 +34,6 @@ pub(super) enum Input {
         /// Alive while the connection is open.
         connection: std::sync::Weak<()>,
     },
-    /// A node of an older release was refused. Contains its advertised address.
-    RefusedOlderNode(String),
     /// The node at this address belongs to another cluster. None if it has not described that yet.
     OtherCluster(String, Option<OtherCluster>),
     /// The question for the cluster of the node at this address has ended.

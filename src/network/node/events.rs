@@ -44,6 +44,8 @@ pub(super) struct RaftEvents {
     /// far apart.
     has_warned_about_clocks: bool,
     was_log_time_ahead: bool,
+    /// Format version of the state at the previous Raft tick.
+    format: u8,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -68,6 +70,7 @@ impl RaftEvents {
             was_clock_wrong: false,
             has_warned_about_clocks: false,
             was_log_time_ahead: false,
+            format: node.machine().format(),
         }
     }
 
@@ -157,6 +160,13 @@ impl RaftEvents {
             warn!(target: RAFT, node = self.name, %id, "has been removed from the cluster");
         }
         self.was_removed = status.is_removed;
+
+        let format = node.machine().format();
+        if format > self.format {
+            let node = &self.name;
+            info!(target: NODE, node, format, "the cluster has switched to a new format version");
+        }
+        self.format = format;
 
         self.log_if_clock_became_wrong_or_right(node.is_clock_wrong(now));
         self.warn_once_if_elected_despite_clock_skew(&status);

@@ -10,8 +10,8 @@
 //! 4 gossip            a gossip message (docs/design/gossip.md)
 //! 5 cluster full      nothing
 //! 6 name taken        address of the member that uses the name
-//! 7 places blocked    names of the stopped members, as one text; before format version 4, type 5
-//! 8 writes at risk    name or id of the member that has to stay; before format version 4, type 5.
+//! 7 places blocked    names of the stopped members, as one text
+//! 8 writes at risk    name or id of the member that has to stay.
 //!                     A node of 0.1.3 closes the connection, and goes on asking to join
 //! ```
 
@@ -19,7 +19,6 @@ use bytes::Bytes;
 
 use super::membership::{JoinRejection, JoinRequest};
 use super::metadata::NodeMetadata;
-use crate::core::kv::DEADLINES_FORMAT;
 use crate::core::raft::{Envelope, Hello, read_member, write_member};
 use crate::core::types::codec::{DecodeError, Reader, Writer};
 use crate::network::protocol::read_flag;
@@ -53,16 +52,6 @@ pub(super) enum Frame {
 }
 
 impl Frame {
-    /// Replaces a frame that an older format version lacks.
-    pub fn in_format(self, format: u8) -> Self {
-        match self {
-            Self::JoinRejected(
-                JoinRejection::PlacesBlocked(_) | JoinRejection::WritesAtRisk(_),
-            ) if format <= DEADLINES_FORMAT => Self::JoinRejected(JoinRejection::ClusterFull),
-            frame => frame,
-        }
-    }
-
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::with_capacity(64);
         match self {

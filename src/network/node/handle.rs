@@ -17,7 +17,6 @@ use crate::core::types::invariant::Alarm;
 use crate::network::protocol::{AppliedWrite, MemberStatus, NodeStatus, Phase, StoreRow};
 
 use super::driver_inbox::{DetailedStatus, Input, PendingRequest, ResponseSender, StatusAsker};
-use super::format::FormatPhase;
 use super::health::Health;
 use super::metrics::Metrics;
 use super::options::NodeOptions;
@@ -40,7 +39,6 @@ pub struct NodeHandle {
     pub(super) history_moves: watch::Sender<()>,
     /// Each process of an older release that shares the folder has a receiver.
     pub(super) older_processes: watch::Sender<()>,
-    pub(super) format_phase: watch::Receiver<FormatPhase>,
     pub(crate) health: watch::Receiver<Health>,
     /// Monotonic clock of the node.
     pub(super) monotonic: Arc<dyn Clock>,
@@ -117,11 +115,7 @@ impl NodeHandle {
         inbox: mpsc::Sender<Input>,
         status: StatusAsker<DetailedStatus>,
         crdt: CrdtHandle,
-        (published, format_phase, health): (
-            watch::Receiver<PublishedState>,
-            watch::Receiver<FormatPhase>,
-            watch::Receiver<Health>,
-        ),
+        (published, health): (watch::Receiver<PublishedState>, watch::Receiver<Health>),
         configured_stores: Vec<StoreRow>,
     ) -> Self {
         Self {
@@ -133,7 +127,6 @@ impl NodeHandle {
             watches: WatchIndex::default(),
             history_moves: watch::Sender::default(),
             older_processes: watch::Sender::default(),
-            format_phase,
             health,
             monotonic: Arc::clone(&options.monotonic),
             metrics: Arc::default(),

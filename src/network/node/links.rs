@@ -19,14 +19,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 
 use super::addresses::PeerAddresses;
 use super::driver_inbox::Input;
 use super::events::NET;
-use super::format::FormatPhase;
 use super::frames::Frame;
 use super::long_messages::{BlockedMember, Examination};
 use super::metrics::{ConnectionKind, Metrics};
@@ -34,8 +33,7 @@ use super::options::{NodeObserver, NodeOptions};
 use super::owned_task::OwnedTask;
 use super::receipts::{RECEIPT_DELAY, SLOW_RECEIPT, SlowLinks, Traffic};
 use crate::adapters::transport::{
-    Connection, FrameSender, Greeting, Names, RECEIPTS_FORMAT, Secret, TimeLimits, TransportError,
-    connect_within,
+    Connection, FrameSender, Greeting, Names, Secret, TimeLimits, TransportError, connect_within,
 };
 use crate::core::raft::{ClusterId, Envelope, RaftId};
 use crate::core::types::invariant::Alarm;
@@ -50,8 +48,6 @@ const LINK_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Minimum time between two connection attempts.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(500);
-/// Time for which a peer that sends no receipts may take no data. The connection is closed after it.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for a receipt while other traffic with the peer is slow.
 const CROWDED_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval at which this node sends keepalives on an otherwise idle connection to a peer.
@@ -90,8 +86,6 @@ pub(super) struct Links {
 struct Credentials {
     secret: Secret,
     greeting: Greeting,
-    /// Decides whether the other node may run an older release.
-    format_phase: watch::Receiver<FormatPhase>,
 }
 
 /// The connections to one address. Dropping the link closes them.
@@ -146,14 +140,13 @@ impl Links {
         greeting: Greeting,
         raft_inbox: mpsc::WeakSender<Input>,
         metrics: Arc<Metrics>,
-        format_phase: watch::Receiver<FormatPhase>,
         slow_links: SlowLinks,
         alarm: Alarm,
     ) -> Self {
         // To connect to a peer, we need the cluster's secret and a greeting that introduces us.
         let secret = options.network.as_ref().map(|network| network.secret.clone());
         Self {
-            credentials: secret.map(|secret| Credentials { secret, greeting, format_phase }),
+            credentials: secret.map(|secret| Credentials { secret, greeting }),
             connection_timeout: options.connection_timeout(),
             raft_inbox,
             metrics,
@@ -334,11 +327,8 @@ impl LinkTask {
         // Whenever we have no connection, we wait for a frame to send before we connect.
         while let Some(first_frame) = self.frames.recv().await {
             let started = Instant::now();
-            let Credentials { secret, greeting, format_phase } = &self.credentials;
-            let formats = format_phase.borrow().formats_of_peers();
-            match connect_within(time_limits, formats, &self.names, &self.address, secret, greeting)
-                .await
-            {
+            let Credentials { secret, greeting } = &self.credentials;
+            match connect_within(time_limits, &self.names, &self.address, secret, greeting).await {
                 Ok(connection) => {
                     has_last_attempt_failed = false;
                     self.send_until_disconnected(connection, first_frame).await;
@@ -367,8 +357,6 @@ impl LinkTask {
             attempt: LINK_CONNECT_TIMEOUT.max(self.connection_timeout * 3 / 2),
             // Limit for opening the TCP connection to one IP address.
             dial: DIAL_TIMEOUT.max(self.connection_timeout / 2),
-            // Once connected, TCP gives up if sent data stays unacknowledged for this long.
-            unacknowledged: Some(self.connection_timeout),
         }
     }
 
@@ -408,11 +396,9 @@ impl LinkTask {
         let address = self.address.clone();
         let status = Arc::clone(&self.status);
         OwnedTask::spawn(async move {
-            let Credentials { secret, greeting, format_phase } = &credentials;
-            let connect = || async {
-                let formats = format_phase.borrow().formats_of_peers();
-                connect_within(limits, formats, &names, &address, secret, greeting).await.ok()
-            };
+            let Credentials { secret, greeting } = &credentials;
+            let connect =
+                || async { connect_within(limits, &names, &address, secret, greeting).await.ok() };
             loop {
                 status.is_path_in_doubt.notified().await;
                 examination.run(connect).await;
@@ -437,22 +423,19 @@ impl LinkTask {
     /// Sends frames until the connection fails or the link is dropped.
     async fn send_frames(&mut self, connection: Connection, first_frame: Frame) {
         let Connection { mut sender, mut receiver, peer } = connection;
-        let (format, connected_at) = (receiver.format, Instant::now());
-        let has_receipts = format >= RECEIPTS_FORMAT;
-        let patience =
-            if has_receipts { self.connection_timeout + RECEIPT_DELAY } else { FLUSH_TIMEOUT };
+        let connected_at = Instant::now();
+        let patience = self.connection_timeout + RECEIPT_DELAY;
         // A name whose address has changed may have led to another node.
         let is_doubtful =
             self.address.parse::<SocketAddr>().is_err() && peer.address != self.address;
 
         let mut batch = vec![first_frame];
-        // While the lane waits for a sign of the peer: since when, and the size of its buffer then.
-        let mut unconfirmed = None;
+        let mut awaits_receipt_since = None;
         let mut timer = pin!(sleep_until(connected_at));
         loop {
-            self.buffer(batch.drain(..), &mut sender, format);
-            if sender.buffered() > 0 && unconfirmed.is_none() {
-                unconfirmed = Some((Instant::now(), sender.buffered()));
+            self.buffer(batch.drain(..), &mut sender);
+            if sender.buffered() > 0 && awaits_receipt_since.is_none() {
+                awaits_receipt_since = Some(Instant::now());
                 timer.as_mut().reset(Instant::now() + patience);
             }
             let is_flushed = sender.buffered() == 0;
@@ -465,10 +448,9 @@ impl LinkTask {
                     }
                     true
                 }
-                () = &mut timer => match unconfirmed {
+                () = &mut timer => match awaits_receipt_since {
                     None => sender.push(&Frame::Keepalive.encode()).is_ok(),
-                    Some((_, before)) if !has_receipts && sender.buffered() < before => true,
-                    Some((since, _)) if since.elapsed() < CROWDED_TIMEOUT && self.slow_links.is_crowded(peer.id) => {
+                    Some(since) if since.elapsed() < CROWDED_TIMEOUT && self.slow_links.is_crowded(peer.id) => {
                         timer.as_mut().reset(Instant::now() + RECEIPT_DELAY);
                         false
                     }
@@ -478,7 +460,7 @@ impl LinkTask {
                     if flushed.is_err() || is_doubtful && connected_at.elapsed() > OTHER_ADDRESS_TIMEOUT {
                         return;
                     }
-                    !has_receipts
+                    false
                 }
                 count = self.frames.recv_many(&mut batch, limit!(FLUSH_FRAMES_MAX)), if is_flushed => {
                     reaches!(count, FLUSH_FRAMES_MAX);
@@ -489,17 +471,16 @@ impl LinkTask {
                 }
             };
             if is_confirmed {
-                unconfirmed = None;
+                awaits_receipt_since = None;
                 timer.as_mut().reset(Instant::now() + KEEPALIVE_INTERVAL);
             }
         }
     }
 
     /// Moves frames to the buffer of the connection, so that they go out together.
-    fn buffer(&self, frames: impl Iterator<Item = Frame>, sender: &mut FrameSender, format: u8) {
+    fn buffer(&self, frames: impl Iterator<Item = Frame>, sender: &mut FrameSender) {
         for frame in frames {
             self.subtract_from_queued_bytes(&frame);
-            let frame = frame.in_format(format);
             let bytes = frame.encode();
             match sender.push(&bytes) {
                 Ok(()) => self.metrics.sent(ConnectionKind::ToMember).add(bytes.len() as u64),
@@ -573,18 +554,16 @@ mod tests {
             name: "n".into(),
             address: String::new(),
         };
-        let (_phase, format_phase) = watch::channel(FormatPhase::Switched(2));
         let alarm = Alarm::default();
         let mut links = Links::new(
             &NodeOptions::alone("n".to_owned(), Arc::new(ManualClock::new(UnixMillis(0)))),
             greeting.clone(),
             mpsc::channel(1).0.downgrade(),
             Arc::default(),
-            format_phase.clone(),
             SlowLinks::default(),
             alarm.clone(),
         );
-        links.credentials = Some(Credentials { secret, greeting, format_phase });
+        links.credentials = Some(Credentials { secret, greeting });
 
         // The test never yields, so the frames stay in their queue.
         let mut queued_bytes_after_sending = || {
@@ -601,6 +580,7 @@ mod tests {
 
     #[tokio::test]
     async fn link_connects_again_if_its_peer_reads_nothing() {
+        const TIMEOUT: Duration = Duration::from_secs(2);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let secret = Secret::parse(&"0123456789abcdef".repeat(4)).unwrap();
@@ -611,18 +591,13 @@ mod tests {
             name: "n".into(),
             address: address.clone(),
         };
-        let (_phase, format_phase) = watch::channel(FormatPhase::Switched(2));
         let (sender, frames) = mpsc::unbounded_channel();
         let task = LinkTask {
             address,
-            credentials: Credentials {
-                secret: secret.clone(),
-                greeting: greeting.clone(),
-                format_phase,
-            },
+            credentials: Credentials { secret: secret.clone(), greeting: greeting.clone() },
             frames,
             status: Arc::default(),
-            connection_timeout: FLUSH_TIMEOUT,
+            connection_timeout: TIMEOUT,
             names: Names::default(),
             slow_links: SlowLinks::default(),
             traffic: Traffic::Raft,
@@ -634,12 +609,11 @@ mod tests {
         let bytes = bytes::Bytes::from(vec![0; 64 << 10]);
         (0..3 * FLUSH_FRAMES_MAX)
             .for_each(|_| assert!(sender.send(Frame::Gossip(bytes.clone())).is_ok()));
-        let (_task, start, patience) =
-            (OwnedTask::spawn(task.run()), Instant::now(), 20 * FLUSH_TIMEOUT);
+        let (_task, start, patience) = (OwnedTask::spawn(task.run()), Instant::now(), 20 * TIMEOUT);
 
         let _unread =
             accept(listener.accept().await.unwrap().0, &secret, &greeting, patience).await.unwrap();
         timeout(patience, listener.accept()).await.expect("the link gives up").unwrap();
-        assert!(start.elapsed() >= FLUSH_TIMEOUT);
+        assert!(start.elapsed() >= TIMEOUT);
     }
 }

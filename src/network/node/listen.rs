@@ -29,9 +29,9 @@ use super::receipts::{RECEIPT, RECEIPT_DELAY, SLOW_RECEIPT, Traffic};
 use super::replica_driver::ClusterMembers;
 use crate::adapters::fork::Marked;
 use crate::adapters::transport::{
-    Arrival, Connection, Greeting, RECEIPTS_FORMAT, Role, Secret, TransportError, accept, turn_away,
+    Arrival, Connection, Greeting, Role, Secret, TransportError, accept, turn_away,
 };
-use crate::core::kv::{DEADLINES_FORMAT, NEWEST_FORMAT};
+use crate::core::kv::OLDEST_PEER_FORMAT;
 use crate::core::types::limits::{CONNECTIONS_MAX, HANDSHAKE_MS_MAX, crossed, limit, reaches};
 
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(HANDSHAKE_MS_MAX);
@@ -151,7 +151,13 @@ impl Acceptor {
         let own_name = &self.greeting.name;
         let (name, role) = (&remote.name, remote.role);
         debug!(target: NET, node = own_name, %from, name, ?role, "has accepted a connection");
+        let format = connection.receiver.format;
+        let is_outdated = format < OLDEST_PEER_FORMAT;
         match role {
+            Role::Peer if is_outdated => {
+                let why = format!("{name}: {}", TransportError::Version { peer: format });
+                self.report_rejection(ConnectionRejection::Handshake, from, &why);
+            }
             Role::Peer => self.receive_from_peer(connection, from).await,
             Role::Client => {
                 let goodbye_after = self.observer.and_then(|observer| observer.goodbye_after());
@@ -161,9 +167,8 @@ impl Acceptor {
                         None => pending().await,
                     }
                 };
-                // An older client would take the announcement of a restore for a part of its backup.
-                let members =
-                    (connection.receiver.format > DEADLINES_FORMAT).then_some(self.members);
+                // A question in version 1 expects its answer, and no announcement.
+                let members = (!is_outdated).then_some(self.members);
                 serve(self.node, members, connection.sender, connection.receiver, closing).await
             }
         }
@@ -194,18 +199,6 @@ impl Acceptor {
         }
     }
 
-    /// Rejects a node that does not know the cluster's format version.
-    async fn refuse_older_node(&self, peer: Greeting, from: SocketAddr) {
-        let why = format!(
-            "{} runs an older release of Plimsoll, and the cluster has format version \
-             {}; upgrade that node",
-            peer.name,
-            self.node.format_phase.borrow().format()
-        );
-        self.report_rejection(ConnectionRejection::Handshake, from, &why);
-        _ = self.node.inbox.send(Input::RefusedOlderNode(peer.address)).await;
-    }
-
     /// Receives the frames of another node until the connection ends.
     async fn receive_from_peer(&self, connection: Connection, from: SocketAddr) {
         let Connection { peer, mut sender, mut receiver } = connection;
@@ -213,17 +206,11 @@ impl Acceptor {
         let metrics = &self.node.metrics;
         let _open_connection = metrics.track_open_connection(ConnectionKind::FromMember);
 
-        let format = receiver.format;
-        let is_outdated =
-            || format < NEWEST_FORMAT && format < self.node.format_phase.borrow().format();
-        if is_outdated() {
-            return self.refuse_older_node(peer, from).await;
-        }
-
         // Notify our Raft task that this peer has connected, and pass on the peer's address.
         let open = Arc::new(());
         if let Some(id) = peer.id {
             let connection = Arc::downgrade(&open);
+            let format = receiver.format;
             let connected =
                 Input::Connected { id, address: peer.address.clone(), format, connection };
             if self.node.inbox.send(connected).await.is_err() {
@@ -244,7 +231,6 @@ impl Acceptor {
             let receipt = match arrival {
                 // This node may have got its cluster after the handshake.
                 _ if self.is_foreign(&peer) => return self.refuse_foreign(peer, from).await,
-                _ if is_outdated() => return self.refuse_older_node(peer, from).await,
                 Some(Arrival::Frame(bytes)) => {
                     if !std::mem::replace(&mut owes_receipt, true) {
                         timer.as_mut().reset(Instant::now() + RECEIPT_DELAY);
@@ -266,7 +252,7 @@ impl Acceptor {
                 None if crossed!(PEER_SILENCE_TIMEOUT, !owes_receipt) => return,
                 None => RECEIPT,
             };
-            if format >= RECEIPTS_FORMAT && sender.buffered() == 0 {
+            if sender.buffered() == 0 {
                 _ = sender.push(receipt);
             }
             owes_receipt = false;

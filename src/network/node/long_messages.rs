@@ -15,7 +15,7 @@ use tracing::{info, warn};
 use super::events::NET;
 use super::frames::Frame;
 use super::receipts::SlowLinks;
-use crate::adapters::transport::{Connection, Greeting, RECEIPTS_FORMAT};
+use crate::adapters::transport::{Connection, Greeting};
 use crate::core::raft::RaftId;
 
 /// Number of keepalives in the long message. Each takes 5 bytes, so they exceed even a jumbo frame.
@@ -71,9 +71,6 @@ impl Examination {
     /// Returns true if a long message gets no receipt, and nothing else explains that.
     async fn loses_long_message(&self, connection: Connection) -> bool {
         let Connection { mut sender, mut receiver, peer } = connection;
-        if receiver.format < RECEIPTS_FORMAT {
-            return false;
-        }
 
         // Frames that are sent together form one encrypted record, which arrives whole or not at all.
         let keepalive = Frame::Keepalive.encode();

@@ -9,7 +9,7 @@
 //!
 //! - `options`, `metrics` and `events`: the settings of a node, and records of what happens.
 //! - `broken_nodes`: the end of a node that has broken an invariant.
-//! - `format`: the format version of the cluster.
+//! - `format`: the newest format version that all processes of the folder know.
 //! - `health`: whether the disks and the replication make progress.
 //! - `metadata`: what nodes publish about themselves, for example whether they may vote.
 //! - `membership`: rules by which the leader adds, promotes and demotes members.
@@ -109,7 +109,6 @@ pub(crate) use broken_nodes::check_may_start;
 pub use driver_inbox::DetailedStatus;
 use driver_inbox::{Input, status_channel};
 use events::NODE;
-use format::FormatPhase;
 #[doc(hidden)]
 pub use frames::assert_frame_round_trips;
 pub use handle::{NodeHandle, PublishedState};
@@ -265,16 +264,14 @@ impl ClusterNode {
         let (inbox, inputs) = mpsc::channel(limit!(NODE_INBOX_MAX));
         let (status, status_queue) = status_channel();
         let published = watch::Sender::new(PublishedState::empty());
-        let format_phase = watch::Sender::new(FormatPhase::at_start(recovered.identity.as_deref()));
         let (crdt, channels) = replica_driver::channels(
             &options,
             disk.is_some(),
-            format_phase.subscribe(),
             monitor.health.subscribe(),
             members.subscribe(),
             &alarm,
         );
-        let states = (published.subscribe(), format_phase.subscribe(), monitor.health.subscribe());
+        let states = (published.subscribe(), monitor.health.subscribe());
         let handle = NodeHandle::new(&options, inbox, status, crdt, states, configured_stores);
 
         let listeners = start_listeners(&options, &identity, &handle, &members_receiver).await?;
@@ -304,7 +301,6 @@ impl ClusterNode {
             watches: WatchScanner(handle.watches.clone()),
             history_moves: handle.history_moves.clone(),
             older_processes: handle.older_processes.clone(),
-            format_phase,
             monitor,
             disk_timer,
             known_formats: BTreeMap::new(),
@@ -428,10 +424,7 @@ async fn open_storage<D: SharedDisk + Send + 'static>(
         // responses to requests that we sent before a restart.
         let mut identity = saved_identity(&recovered)?.unwrap_or_else(|| Identity::new(new_id));
         identity.increment_start_count();
-        let format = FormatPhase::at_start(recovered.identity.as_deref()).format();
-        storage
-            .save_identity(&identity.encode_for_format(format))
-            .map_err(|error| storage_error(&error))?;
+        storage.save_identity(&identity.encode()).map_err(|error| storage_error(&error))?;
         Ok((storage, recovered, identity))
     };
     match spawn_blocking(open).await {
@@ -480,7 +473,6 @@ fn new_links(options: &NodeOptions, identity: &Identity, node: &NodeHandle) -> L
         greeting,
         node.inbox.downgrade(),
         Arc::clone(&node.metrics),
-        node.format_phase.clone(),
         node.slow_links.clone(),
         node.alarm.clone(),
     )

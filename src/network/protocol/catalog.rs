@@ -1,4 +1,4 @@
-//! Questions about the stores that a node has, and their answers. They need format version 4.
+//! Questions about the stores that a node has, and their answers.
 
 use super::{Decoded, read_list, write_list};
 use crate::core::types::codec::{Reader, Writer};

@@ -8,7 +8,6 @@
 //! Values are slices of the received frame, not copies.
 
 mod catalog;
-mod first_format;
 mod replica;
 mod replica_status;
 mod request;
@@ -62,7 +61,7 @@ pub(crate) const RESTORED_ID: u64 = u64::MAX - 1;
 pub(crate) const TIMING_ID: u64 = u64::MAX - 2;
 /// Request id of the responses with which a node reports that long requests are still arriving.
 pub(crate) const RECEIVING_ID: u64 = u64::MAX - 3;
-/// Byte before the limit of a page that needs no values, since format version 4. No limit is 0.
+/// Byte before the limit of a page that needs no values. No limit is 0.
 const WITHOUT_VALUES: u8 = 0;
 /// Frame type of a keepalive, in both directions.
 const KEEPALIVE: u8 = 0;

@@ -77,11 +77,11 @@ pub enum ClientRequest {
     Transfer(RaftId),
     /// Request for a backup: a snapshot of the state machine.
     Backup,
-    /// Request for the entries of the durable CRDT replica. It needs format version 2.
+    /// Request for the entries of the durable CRDT replica.
     ReplicaBackup,
     /// Request to read or write a CRDT replica.
     Replica(ReplicaKind, ReplicaRequest),
-    /// Request to finish the writes of the clients that have left. It needs format version 4.
+    /// Request to finish the writes of the clients that have left.
     Settle,
     Stores(StoresQuery),
     /// Asks whether a member accepts no more CRDT writes, and the node has all that the member had.

@@ -20,7 +20,7 @@ use super::Plimsoll;
 use crate::adapters::backup_file::{self, BackupFile};
 use crate::adapters::storage_fs::is_unused;
 use crate::core::types::codec::Writer;
-use crate::core::types::error::{Error, ErrorKind, Result};
+use crate::core::types::error::{Error, Result};
 #[cfg(feature = "cli")]
 use crate::network::client::{Backup, Client};
 #[cfg(feature = "cli")]
@@ -85,8 +85,6 @@ pub(super) struct TableCopy {
 pub(crate) struct Written {
     pub target: BackupFile,
     pub bytes: io::Result<usize>,
-    /// False if the node is too old to send its CRDT stores.
-    pub has_replica: bool,
 }
 
 impl Plimsoll {
@@ -118,21 +116,13 @@ impl Plimsoll {
             }
             let selection = Selection { kv_file, ..Selection::default() };
             let mut contents = Contents::of(self.config(), &selection).await?;
-            let mut left_out = Vec::from_iter(contents.left_out.iter().map(|(id, _)| id.clone()));
+            let left_out = Vec::from_iter(contents.left_out.iter().map(|(id, _)| id.clone()));
             let source = Source::Engine(self.clone());
             contents.check_stores_of_nodes(&source, &selection).await?;
 
-            let Written { target, bytes, has_replica } =
-                source.write(contents, &path, File::write_all).await?;
+            let Written { target, bytes } = source.write(contents, &path, File::write_all).await?;
             bytes.map_err(|error| target.incomplete(&error))?;
             on_thread(|| target.finish()).await??;
-            for entry in self.config().entries() {
-                if !has_replica
-                    && matches!(entry.kind(), EntryKind::CrdtStore(store) if store.durable)
-                {
-                    left_out.push(entry.id().to_string());
-                }
-            }
             Ok(left_out)
         })
     }
@@ -252,7 +242,7 @@ impl Source {
     /// Returns the configured stores of the nodes that this process is a client of.
     async fn stores_of_nodes(&self) -> Result<Vec<StoreRow>> {
         let query = StoresQuery::Named(String::new());
-        let rows = match self {
+        match self {
             #[cfg(feature = "cli")]
             Self::Cluster(client) => {
                 let access = ClusterAccess::Client(client.clone());
@@ -264,16 +254,11 @@ impl Source {
                 }
                 _ => Ok(Vec::new()),
             },
-        };
-        match rows {
-            // A node before format version 4 rejects the question.
-            Err(error) if error.kind() == ErrorKind::Invalid => Ok(Vec::new()),
-            rows => rows,
         }
     }
 
-    /// Queues the durable CRDT stores, or else the Raft stores. Returns false if the node is too old to send them.
-    async fn part(&self, is_replica: bool, queue: &Sender<Queued>) -> Result<bool> {
+    /// Queues the durable CRDT stores, or else the Raft stores.
+    async fn part(&self, is_replica: bool, queue: &Sender<Queued>) -> Result<()> {
         // If the writer fails, it drops the queue. Its result contains the reason.
         let send = |chunks: Chunks| queue.send(Queued::Data { is_replica, chunks }).is_ok();
         match self {
@@ -282,11 +267,10 @@ impl Source {
                 let write = |chunk: Bytes| send(Box::new(std::iter::once(chunk)));
                 Backup::download_part(client, is_replica, super::supervised::PATIENCE, write).await
             }
-            Self::Engine(engine) if engine.config().cluster().is_none() => Ok(true),
+            Self::Engine(engine) if engine.config().cluster().is_none() => Ok(()),
             Self::Engine(engine) => {
-                let Some(chunks) = engine.backup_part(is_replica).await? else { return Ok(false) };
-                send(chunks);
-                Ok(true)
+                send(engine.backup_part(is_replica).await?);
+                Ok(())
             }
         }
     }
@@ -308,10 +292,10 @@ impl Source {
         let (file, target) = on_thread(move || BackupFile::open(&path)).await??;
         let (chunks, queue) = channel();
         let writer = on_thread(move || write_chunks(file, contents.tables, &queue, write_all));
-        let has_replica = self.part(true, &chunks).await?;
+        self.part(true, &chunks).await?;
         self.part(false, &chunks).await?;
         _ = chunks.send(Queued::End);
-        Ok(Written { target, bytes: writer.await?, has_replica })
+        Ok(Written { target, bytes: writer.await? })
     }
 }
 

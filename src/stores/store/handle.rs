@@ -240,7 +240,6 @@ impl StoreHandle {
 
     /// Writes a value like [`put`](Self::put), and keeps its shape for [`read`](Self::read).
     ///
-    /// A cluster drops the shape until all of its members know format version 2.
     ///
     /// # Errors
     /// Those of [`put`](Self::put), and `INVALID` if the shape does not fit the value.

@@ -148,8 +148,7 @@ impl MemoryStore {
     fn new(options: MemoryOptions, epoch: u64, clock: Option<Arc<dyn Clock>>) -> Arc<Self> {
         // The epoch identifies this store. It is part of every entry's version, so that versions
         // from different stores never match.
-        let mut machine = StateMachine::new(epoch);
-        machine.switch_format(0, crate::core::kv::NEWEST_FORMAT);
+        let machine = StateMachine::new(epoch);
 
         // The store keeps a weak reference to itself. When a caller later watches for changes, the
         // watch uses that reference to read the store without keeping it alive.

@@ -85,6 +85,13 @@ impl Load {
         });
     }
 
+    /// Waits until this many further calls have begun.
+    pub fn wait_for_more(&self, calls: usize) {
+        let count = || self.recorder.lock().unwrap().history.calls.len();
+        let goal = count() + calls;
+        crate::support::wait::wait_until("more calls of the load", || count() >= goal);
+    }
+
     /// Returns true if a write has ended with an unknown outcome, even if that is resolved by now.
     pub fn had_unknown_outcome(&self) -> bool {
         self.last.had_unknown.load(Ordering::Relaxed)

@@ -139,7 +139,6 @@ def cluster_survives_the_steps_of_the_manual(cluster):
     cluster.start(program=os.environ.get("PLIMSOLL_OLD", PROGRAM))
     load = Load(cluster)
     restart_in_turn(cluster, load)
-    until(lambda: all("has switched to a new format" in host.log() for host in cluster.hosts))
     cart = first.succeed("PUT", f"{CRDT}/entries/cart?ttl=3600", DOCUMENT)
     for metric in re.findall(r"plimsoll_\w+", PAGE):
         until(lambda metric=metric: f"\n{metric}" in cluster.leader().probe("/metrics"))

@@ -10,9 +10,10 @@ pub mod show;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use plimsoll::clock::UnixMillis;
+use plimsoll::kv::{NEWEST_FORMAT, StateMachine};
 use plimsoll::raft::{
     ClusterId, DiskWrite, Envelope, Identity, Member, Node, Now, Options, RaftId, Request,
-    RequestId, Response, SavedSnapshot, SnapshotJob, StateChange, first_snapshot,
+    RequestId, Response, SavedSnapshot, SnapshotJob, StateChange, first_snapshot_of,
 };
 use plimsoll::storage::{MemDisk, Recovered, Storage, StorageOptions};
 
@@ -95,6 +96,10 @@ fn save(storage: &mut Storage<MemDisk>, node: &mut Node, job: &SnapshotJob, now:
 impl Cluster {
     /// Creates a cluster with voters 1 to `voters` and starts them.
     pub fn new(voters: u64, options: Options) -> Self {
+        Self::in_format(NEWEST_FORMAT, voters, options)
+    }
+
+    pub fn in_format(format: u8, voters: u64, options: Options) -> Self {
         let members: Vec<_> = (1..=voters).map(member).collect();
         let mut cluster = Self {
             hosts: BTreeMap::new(),
@@ -106,7 +111,8 @@ impl Cluster {
             requests: 0,
         };
         for member in &members {
-            let (meta, bytes) = first_snapshot(CLUSTER, EPOCH, UnixMillis(0), &members);
+            let machine = StateMachine::new(EPOCH).in_older_format(format);
+            let (meta, bytes) = first_snapshot_of(machine, CLUSTER, &members);
             cluster.add_host(member.id);
             let host = cluster.hosts.get_mut(&member.id).unwrap();
             host.storage().save_snapshot(meta, &bytes).unwrap();

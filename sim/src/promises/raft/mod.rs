@@ -7,9 +7,9 @@
 pub(super) mod allowed_steps;
 pub(super) mod committed_once;
 pub(super) mod elections_have_a_cause;
-pub(super) mod known_format;
 pub(super) mod leader_completeness;
 pub(super) mod log_matching;
+pub(super) mod newest_format;
 pub(super) mod one_leader;
 pub(super) mod term_grows;
 

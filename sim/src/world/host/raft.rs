@@ -29,8 +29,6 @@ pub(crate) struct RaftMember {
     pub(crate) bootstrap_node: Option<BootstrapNode>,
     /// Number of times that the process has started.
     pub(crate) start_count: u32,
-    /// True if the host runs a release that knows format version 2.
-    pub(crate) is_upgraded: bool,
     /// Requests that await the node's response, by the id that the simulator gave them on arrival.
     pub(crate) open_requests: BTreeMap<RequestId, OpenRequest>,
     /// Last request id that the simulator has assigned on this host. A crash resets it to 0.

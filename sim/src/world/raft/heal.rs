@@ -102,7 +102,7 @@ impl RaftPart<'_> {
             // That check compares incrementally updated hashes, so verify the hash from scratch.
             check_recomputed(node)?;
         }
-        self.check_upgrade_has_ended(leader_node)?;
+        crate::promises::check_switched(leader_node)?;
         let removed_hosts = self.hosts.iter().filter(|host| host.raft.removal_decided_us.is_some());
         for host in removed_hosts {
             let Some(node) = host.node() else { continue };

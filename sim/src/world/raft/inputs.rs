@@ -116,7 +116,6 @@ impl RaftPart<'_> {
             Body::NotMember { .. } => coverage.count_situation(Situation::RemovedTold),
             _ => {}
         }
-        self.exchange_formats(receiver, &envelope)?;
 
         // Remember which log entries the node receives, to check its acknowledgements later.
         // `record_append` ignores all messages except appends.
@@ -158,7 +157,7 @@ impl RaftPart<'_> {
             return Ok(());
         }
         self.record_with_contents(index, EventKind::Ask { request: sent.id.0 }, sent.id.0);
-        self.add_shapes(index, &mut sent.request);
+        self.add_shapes(&mut sent.request);
 
         // The node measures the timeout on its own clock, which may drift.
         let node_now_ms = self.hosts[index].now(self.run.now_us).monotonic_ms;

@@ -29,7 +29,8 @@ mod upgrade;
 
 pub(super) use scripted_storage::{CallFault, ScriptedStorage, StorageCall, StorageEvent};
 
-use plimsoll::raft::{ClusterId, Identity, RequestId, first_snapshot};
+use plimsoll::kv::StateMachine;
+use plimsoll::raft::{ClusterId, Identity, RequestId, first_snapshot_of};
 
 use super::events::{HostIndex, Packet, RaftEvent, RaftProcessEvent, SentRequest};
 use super::host::{Host, Hosts};
@@ -188,7 +189,9 @@ impl RaftPart<'_> {
             self.hosts.indexes().for_each(|index| self.hosts[index].clock.step(error_ms));
             self.raft.clock_errors.had_too_many_wrong_clocks = error_ms != 0;
         }
-        let snapshot = first_snapshot(self.raft.id, epoch, self.hosts[0].now(0).wall, &members);
+        let machine = StateMachine::with_log_time(epoch, self.hosts[0].now(0).wall);
+        let machine = machine.in_older_format(self.first_format());
+        let snapshot = first_snapshot_of(machine, self.raft.id, &members);
 
         for index in self.hosts.indexes().take(member_count) {
             let host = &mut self.hosts[index];

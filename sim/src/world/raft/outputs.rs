@@ -99,7 +99,7 @@ impl RaftPart<'_> {
                     let node =
                         self.hosts[host].node().expect("only a running node applies commands");
                     self.raft.checker.machines.check_applied(node, command)?;
-                    self.check_format(host, command)?;
+                    crate::promises::check_format_of_command(node, command)?;
 
                     let has_expired_key_of_earlier_leader = self.check_key_expiry(command)?;
                     if has_expired_key_of_earlier_leader {

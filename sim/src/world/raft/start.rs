@@ -189,7 +189,6 @@ impl RaftPart<'_> {
         })?;
 
         self.hosts[index].install_node(node, storage);
-        self.maybe_upgrade(index, seed);
         self.schedule_next_tick(index);
         self.allow_reads_to_fail_briefly();
         let start_count = identity.start;

@@ -64,7 +64,9 @@ pub(crate) async fn connect(
         established(connection.await?, file)
     };
     match connect_in(NEWEST_FORMAT).await {
-        Err(TransportError::Version { peer }) if peer < NEWEST_FORMAT => connect_in(peer).await,
+        Err(TransportError::Version { peer }) if super::PEER_FORMATS.contains(&peer) => {
+            connect_in(peer).await
+        }
         result => result,
     }
 }

@@ -21,9 +21,7 @@ use raft::eraftpb::{Entry, EntryType};
 use super::Node;
 use super::apply::encode_origin;
 use super::writes::{EncodedCommand, ProposedEntry};
-use crate::core::kv::{
-    Action, Command, CommandResult, LogEntry, SHAPES_FORMAT, Write, encode_command,
-};
+use crate::core::kv::{Action, Command, CommandResult, LogEntry, Write, encode_command};
 use crate::core::raft::log_time::LeaderClock;
 use crate::core::raft::message::ForwardRejection;
 use crate::core::raft::request::{Failure, FailureReason, RequestId, RequestOrigin, Success};
@@ -186,14 +184,9 @@ impl Node {
                 kept => clock.logged_deadline(deadline, kept, &clocks, now),
             };
             let logged = logged.ok_or(ForwardRejection::Busy)?;
-            let has_to_wait = if ttl.is_kept() || kept.is_some() {
-                // The leader must not correct the milliseconds: sessions recognize a retry by them.
-                clock.ends_early(ttl.as_ms(), logged, now) && self.expects_deadlines()
-            } else {
-                // A message from before a sleep looks like a slow clock.
-                logged != deadline && has_just_resumed
-            };
-            if has_to_wait {
+            // A message from before a sleep looks like a slow clock.
+            let is_new_deadline = !ttl.is_kept() && kept.is_none();
+            if is_new_deadline && logged != deadline && has_just_resumed {
                 return Err(ForwardRejection::Busy);
             }
             write.set_deadline(logged);
@@ -227,8 +220,8 @@ impl Node {
     /// Performs the leader's periodic work. Does nothing on other nodes.
     pub(super) fn tick_leader(&mut self, now: Now) {
         self.notice_sleep(now);
+        _ = self.switch_format(now);
         _ = self.record_lag(now);
-        self.propose_switch_if_due(SHAPES_FORMAT, now);
         self.propose_time_update_if_due(now);
         self.transfer_leadership_if_clock_is_wrong(now);
         self.leave_joint_consensus();
@@ -256,6 +249,8 @@ impl Node {
         command: &[u8],
         now: Now,
     ) -> Result<ProposedEntry, ForwardRejection> {
+        self.switch_format(now)?;
+
         // Only the leader can propose. `leadership` stays set for a moment after we step down.
         let leadership = match self.leadership {
             Some(leadership) if self.is_leader() => leadership,

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::Node;
-use crate::core::kv::{Command, DEADLINES_FORMAT, Write, decode_command};
+use crate::core::kv::{Command, Write, decode_command};
 use crate::core::raft::Now;
 use crate::core::raft::message::{Body, ForwardRejection};
 use crate::core::raft::request::{
@@ -78,8 +78,8 @@ pub(super) enum Proposal {
 #[derive(Clone, Debug)]
 pub(super) struct EncodedCommand {
     pub bytes: Bytes,
-    /// Oldest format version that can express the command.
-    pub format: u8,
+    /// True if a put names its deadline, which the leader has to convert to log time.
+    has_deadlines: bool,
     /// Most bytes by which the command lets the data grow.
     put_bytes: u64,
     /// Number of its puts that have a time to live.
@@ -97,7 +97,10 @@ impl EncodedCommand {
         let action = &command.action;
         let expires = |write: &&Write| matches!(write, Write::Put { ttl: Some(_), .. });
         let expiring_puts = action.writes().iter().filter(expires).count();
-        Self { bytes, format: action.format(), put_bytes: action.put_bytes(), expiring_puts }
+        let has_deadlines = action.writes().iter().any(
+            |write| matches!(write, Write::Put { ttl: Some(ttl), .. } if ttl.deadline().is_some()),
+        );
+        Self { bytes, has_deadlines, put_bytes: action.put_bytes(), expiring_puts }
     }
 
     pub fn decode(&self) -> Command {
@@ -299,7 +302,7 @@ impl Node {
                     }
                     return;
                 }
-                Body::Forward { origin, command: self.in_format_of_leader(&command, leader) }
+                Body::Forward { origin, command: command.bytes }
             }
             Proposal::MembershipChange(changes) => Body::ForwardChange { origin, changes },
         };
@@ -379,14 +382,12 @@ impl Node {
                 if self.is_leader() {
                     self.check_quota(command, now)?;
                 }
-                let has_deadlines = command.format >= DEADLINES_FORMAT && command.expiring_puts > 0;
-                let command = if has_deadlines {
+                let command = if command.has_deadlines {
                     &self.with_logged_deadlines(command, now)?
                 } else {
                     command
                 };
-                let bytes = self.in_format_of_log(command, now)?;
-                let entry = self.propose(Some(origin), &bytes, now)?;
+                let entry = self.propose(Some(origin), &command.bytes, now)?;
                 self.quota.record_proposal(entry.index, command.put_bytes);
                 self.leadership.iter_mut().for_each(|it| it.expiring_puts += command.expiring_puts);
                 Ok(entry)

@@ -4,11 +4,9 @@
 //! async runtime for long. The last response has the length and the digest of all parts.
 
 use bytes::Bytes;
-use tokio::task::spawn_blocking;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{RunningRequest, rate_limited};
-use crate::core::kv::FIRST_FORMAT;
 use crate::core::raft::{Failure, FailureReason};
 use crate::core::types::limits::{BACKUP_CHUNK_BYTES, CLIENT_BACKUPS_MAX, crossed, exceeds, limit};
 use crate::network::node::backup::replica_parts;
@@ -31,10 +29,7 @@ impl RunningRequest {
     }
 
     pub(super) async fn stream_machine(&self) -> LastResponse {
-        let mut machine = self.linearizable_state().await?.machine.for_backup();
-        if self.responses.is_client_older && machine.format() != FIRST_FORMAT {
-            machine = spawn_blocking(move || machine.in_first_format()).await.map_err(stopped)?;
-        }
+        let machine = self.linearizable_state().await?.machine.for_backup();
         self.send_parts(machine.snapshot_parts()).await
     }
 

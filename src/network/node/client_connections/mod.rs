@@ -39,9 +39,9 @@ use super::owned_task::OwnedTask;
 use super::presence::Presence;
 use super::replica_driver::ClusterMembers;
 use super::replica_requests;
-use crate::adapters::transport::{Arrival, FrameReceiver, FrameSender, RECEIPTS_FORMAT};
+use crate::adapters::transport::{Arrival, FrameReceiver, FrameSender, TransportError};
 use crate::core::crdt::MemberId;
-use crate::core::kv::{Command, FIRST_FORMAT, KeyRef, QualifiedKey, Record, StateMachine};
+use crate::core::kv::{Command, KeyRef, OLDEST_PEER_FORMAT, QualifiedKey, Record, StateMachine};
 use crate::core::raft::{Failure, FailureReason, Request, Success};
 use crate::core::types::error::{Error, ErrorKind};
 use crate::core::types::limits::{
@@ -80,7 +80,7 @@ pub(super) async fn serve(
     let _gauge_guard = metrics.track_open_connection(ConnectionKind::FromClient);
 
     // We receive requests and send responses concurrently, with a queue of responses in between.
-    let (response_queue, queued_responses) = ResponseQueue::new(receiver.format == FIRST_FORMAT);
+    let (response_queue, queued_responses) = ResponseQueue::new();
     let (quick, results) = QuickRequests::new(&node);
     let connection = ClientConnection::new(node.clone(), &quick, response_queue.clone(), &visit.0);
 
@@ -192,11 +192,10 @@ impl<'a, 'node> ClientConnection<'a, 'node> {
             };
 
             let handled = match received {
-                Arrival::Frame(frame) => self.handle_frame(frame).await,
-                Arrival::Slow if receiver.format >= RECEIPTS_FORMAT => {
+                Arrival::Frame(frame) => self.handle_frame(frame, receiver.format).await,
+                Arrival::Slow => {
                     self.responses.send(RECEIVING_ID, ClientResponse::Chunk(Bytes::new())).await
                 }
-                Arrival::Slow => Ok(()),
                 Arrival::Closed => Err(CloseConnection),
             };
             if handled.is_err() {
@@ -220,8 +219,8 @@ impl<'a, 'node> ClientConnection<'a, 'node> {
         while let Ok(Some(_)) = receiver.receive().await {}
     }
 
-    /// Handles a message from the client.
-    async fn handle_frame(&mut self, bytes: Bytes) -> Result<(), CloseConnection> {
+    /// Handles a message from a client, which has connected in a format version.
+    async fn handle_frame(&mut self, bytes: Bytes, format: u8) -> Result<(), CloseConnection> {
         let size_bytes = bytes.len();
         self.node.metrics.received(ConnectionKind::FromClient).add(size_bytes as u64);
         match ClientFrame::decode(bytes).map_err(|_| CloseConnection)? {
@@ -231,6 +230,13 @@ impl<'a, 'node> ClientConnection<'a, 'node> {
                 if let Some(task) = self.tasks.get(&id) {
                     task.abort();
                 }
+            }
+            // A sole member of 0.1.3 asks for the status in version 1, to find other clusters.
+            ClientFrame::Request { id, request, .. }
+                if format < OLDEST_PEER_FORMAT && !matches!(request, ClientRequest::Status) =>
+            {
+                let error = Error::invalid(TransportError::Version { peer: format }.to_string());
+                self.responses.send(id, ClientResponse::Error(error)).await?;
             }
             ClientFrame::Request { id, timeout_ms, request } => {
                 let timeout_ms = timeout_ms.min(CLIENT_TIMEOUT_MS_MAX);

@@ -33,8 +33,6 @@ pub(super) struct CloseConnection;
 pub(super) struct ResponseQueue {
     sender: mpsc::UnboundedSender<QueuedResponse>,
     free_bytes: Arc<Semaphore>,
-    /// True if the client knows only format version 1.
-    pub is_client_older: bool,
 }
 
 /// Encoded response that waits in a size-limited queue until it is sent to the client.
@@ -47,15 +45,14 @@ pub(super) struct QueuedResponse {
 
 impl ResponseQueue {
     /// Creates an empty queue, and its receiving end for [`send_responses`].
-    pub fn new(is_client_older: bool) -> (Self, mpsc::UnboundedReceiver<QueuedResponse>) {
+    pub fn new() -> (Self, mpsc::UnboundedReceiver<QueuedResponse>) {
         let (sender, receiver) = mpsc::unbounded_channel();
         let free_bytes = Arc::new(Semaphore::new(limit!(CLIENT_ANSWER_BYTES_MAX)));
-        (Self { sender, free_bytes, is_client_older }, receiver)
+        (Self { sender, free_bytes }, receiver)
     }
 
     /// Encodes and queues a response. Waits while the queue is full.
     pub async fn send(&self, id: u64, response: ClientResponse) -> Result<(), CloseConnection> {
-        let response = if self.is_client_older { response.in_first_format() } else { response };
         let size_bytes = response.approximate_bytes().min(limit!(CLIENT_ANSWER_BYTES_MAX));
         crossed!(CLIENT_ANSWER_BYTES_MAX, size_bytes > self.free_bytes.available_permits());
         let permit = reserve_bytes(&self.free_bytes, size_bytes).await?;

@@ -39,8 +39,7 @@ use super::RandomNumbers;
 use super::broken_nodes::watch_task;
 use super::driver_inbox::{DetailedStatus, Input, PendingRequest, ResponseSender, StatusQueue};
 use super::events::{DISK, NODE, RaftEvents, SNAPSHOT};
-use super::format::{FormatPhase, OlderProcesses};
-use super::frames::Frame;
+use super::format::OlderProcesses;
 use super::handle::{DirectReads, PublishedState};
 use super::health::{DiskTimer, HealthMonitor};
 use super::links::Links;
@@ -88,7 +87,6 @@ pub(super) struct Driver {
     pub watches: WatchScanner,
     pub history_moves: watch::Sender<()>,
     pub older_processes: watch::Sender<()>,
-    pub format_phase: watch::Sender<FormatPhase>,
     pub monitor: HealthMonitor,
     pub disk_timer: DiskTimer,
     /// Newest format version of each node that has connected during the bootstrap.
@@ -211,7 +209,6 @@ impl Driver {
         member.start_lookout();
 
         // Make the recovered state visible to readers before the node applies anything new.
-        member.publish_format();
         member.publish_state();
         // The members wake the replica driver, which waits for its quota.
         member.report_quota();
@@ -494,11 +491,6 @@ impl RunningMember {
                     self.node.handle_known_format(id, format);
                     let addresses = &mut self.driver.links.addresses;
                     addresses.handle_connected(id, address, connection, self.node.members());
-                }
-                // The older node reads nothing from its own connection. It rejects ours, and then
-                // logs that the versions differ.
-                Input::RefusedOlderNode(address) => {
-                    self.driver.links.send_frame(&address, Frame::Keepalive);
                 }
                 Input::OtherCluster(address, other) => self.handle_other_cluster(address, other),
                 Input::Asked(address) => self.lookout.sole_member.handle_asked(&address),

@@ -11,8 +11,7 @@ use crate::core::crdt::{MemberId, MemberList};
 use crate::core::raft::disk::DiskWork;
 use crate::core::raft::sole_member::Service;
 use crate::core::raft::{Envelope, FailureReason, REMOVED, RaftId, StateChange, Success};
-use crate::network::node::events::{NODE, SNAPSHOT};
-use crate::network::node::format::FormatPhase;
+use crate::network::node::events::SNAPSHOT;
 use crate::network::node::frames::Frame;
 use crate::network::node::handle::PublishedState;
 use crate::network::node::replica_driver::ClusterMembers;
@@ -52,26 +51,9 @@ impl RunningMember {
         while let Some(change) = self.node.poll_state_change() {
             self.report_state_change(&change);
         }
-        self.publish_format();
         self.publish_changes();
         self.driver.direct_reads.until_ms.store(until_ms, Ordering::SeqCst);
         self.send_responses();
-    }
-
-    /// Notifies the node's other tasks if the cluster has come closer to the newest format.
-    pub(super) fn publish_format(&self) {
-        let before = *self.driver.format_phase.borrow();
-        let phase = before.after_step(&self.node);
-        if phase == before {
-            return;
-        }
-        self.driver.format_phase.send_replace(phase);
-        if let FormatPhase::Switched(format) = phase {
-            let node = &self.driver.options.name;
-            info!(target: NODE, node, format, "the cluster has switched to a new format version");
-            let identity = self.driver.identity.encode_for_format(format);
-            self.send_to_disk(DiskWork::SaveIdentity(identity));
-        }
     }
 
     pub(super) fn send_to_disk(&self, work: DiskWork) {
@@ -145,7 +127,6 @@ impl RunningMember {
             let applied_before = published.applied;
             *published = PublishedState::after_panic();
             work(self);
-            self.publish_format();
             *published = self.current_state();
             published.applied != applied_before
         });

@@ -25,7 +25,6 @@ use crate::core::types::invariant::Alarm;
 use crate::core::types::limits::CRDT_CLOCK_BOUND_MS_DEFAULT;
 use crate::core::types::value::Encoded;
 use crate::network::node::driver_inbox::StatusAsker;
-use crate::network::node::format::FormatPhase;
 use crate::network::node::health::Health;
 use crate::network::node::old_entries::old_data_error;
 use crate::network::protocol::{CrdtStatus, MemberStatus, time_left};
@@ -47,7 +46,6 @@ pub struct CrdtHandle {
     pub(super) clock: Arc<dyn Clock>,
     /// True if the node has a disk for CRDT replicas. Without one, it has no replicas.
     pub(super) has_disk: bool,
-    pub(super) format_phase: watch::Receiver<FormatPhase>,
     pub(super) health: watch::Receiver<Health>,
     pub(super) members: watch::Receiver<ClusterMembers>,
     pub(in crate::network::node) alarm: Alarm,
@@ -126,24 +124,7 @@ impl CrdtHandle {
         ttl: Option<Ttl>,
         timeout: Duration,
     ) -> Result<WriteResult> {
-        let deadline = Instant::now() + timeout;
-        let loses_shape = value.has_shape() && !self.has_switched_within(timeout / 2).await?;
-        let value = if loses_shape { value.without_shape() } else { value };
-        self.write(kind, key, WriteAction::Put(value, ttl), time_left(deadline)).await
-    }
-
-    /// Returns true if the cluster has the newest format. Waits for a switch that is about to happen.
-    async fn has_switched_within(&self, time_limit: Duration) -> Result<bool> {
-        let mut phase = self.format_phase.clone();
-        _ = timeout(time_limit, phase.wait_for(|phase| *phase != FormatPhase::Expected)).await;
-        match *self.format_phase.borrow() {
-            FormatPhase::Switched(_) => Ok(true),
-            FormatPhase::Mixed => Ok(false),
-            FormatPhase::Expected => Err(Error::unavailable(
-                "the cluster keeps nulls, empty lists and bytes once a leader has met all members; start them, and try again",
-            )
-            .with_outcome(Outcome::None)),
-        }
+        self.write(kind, key, WriteAction::Put(value, ttl), timeout).await
     }
 
     /// Deletes a key. The deletion is replicated even if this node's replica does not have the key.

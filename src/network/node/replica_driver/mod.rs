@@ -64,7 +64,6 @@ use removals::RemovalQueue;
 use task::ReplicaDriver;
 
 use super::driver_inbox::{self, StatusQueue, status_channel};
-use super::format::FormatPhase;
 use super::health::{DiskContent, Health, HealthMonitor};
 use super::links::Links;
 use super::metadata::GossipView;
@@ -139,7 +138,6 @@ pub(super) struct TaskChannels {
 pub(super) fn channels(
     options: &NodeOptions,
     has_disk: bool,
-    format_phase: watch::Receiver<FormatPhase>,
     health: watch::Receiver<Health>,
     members: watch::Receiver<ClusterMembers>,
     alarm: &Alarm,
@@ -161,7 +159,6 @@ pub(super) fn channels(
         published: replica_copies.subscribe(),
         clock: Arc::clone(&options.clock),
         has_disk,
-        format_phase,
         health,
         members,
         alarm: alarm.clone(),

@@ -29,9 +29,7 @@ const NOTICE_TIME: Duration = Duration::from_millis(200);
 
 impl Plimsoll {
     /// Returns one part of a backup: the durable CRDT stores, or else the Raft stores.
-    ///
-    /// Returns None if the node is too old to send it.
-    pub(crate) async fn backup_part(&self, is_replica: bool) -> Result<Option<Chunks>> {
+    pub(crate) async fn backup_part(&self, is_replica: bool) -> Result<Chunks> {
         let node = Arc::clone(&self.shared.resources.node()?.node);
         let kind = if is_replica { Kind::Crdt { durable: true } } else { Kind::Raft };
         // The source of any keyspace has all of them.
@@ -90,7 +88,7 @@ impl Plimsoll {
     }
 }
 
-async fn backup_part(source: Source, is_replica: bool) -> Result<Option<Chunks>> {
+async fn backup_part(source: Source, is_replica: bool) -> Result<Chunks> {
     let of_machine = |it: StateMachine| Box::new(it.for_backup().snapshot_parts());
     let chunks: Chunks = match source {
         Source::Empty if is_replica => Box::new(std::iter::empty()),
@@ -118,12 +116,10 @@ async fn backup_part(source: Source, is_replica: bool) -> Result<Option<Chunks>>
                     chunks.push(chunk);
                     true
                 };
-                if !Backup::download_part(client, is_replica, PATIENCE, keep).await? {
-                    return Ok(None);
-                }
+                Backup::download_part(client, is_replica, PATIENCE, keep).await?;
                 Box::new(chunks.into_iter())
             }
         },
     };
-    Ok(Some(chunks))
+    Ok(chunks)
 }

@@ -3,16 +3,14 @@
 use std::io;
 
 use super::backup_files::check_other_files;
-use super::{TIMEOUT, client_of, config_of};
-use crate::core::gossip::ReplicaKind;
+use super::{client_of, config_of};
 use crate::core::types::error::Result;
-use crate::network::protocol::NodeStatus;
 use crate::stores::config::LuatProject;
 use crate::stores::engine::Plimsoll;
 use crate::stores::engine::backup::{Contents, Selection, Source, Written};
 use crate::tools::cli::Exit;
 use crate::tools::cli::args::BackupArgs;
-use crate::tools::cli::output::{progress, say, warning};
+use crate::tools::cli::output::{progress, say};
 use crate::tools::cli::signals::StopSignal;
 use crate::tools::cli::stdout::write_all;
 
@@ -47,13 +45,6 @@ pub async fn backup(args: BackupArgs) -> Result<Exit> {
     exit
 }
 
-async fn status_of(source: &Source) -> Result<NodeStatus> {
-    match source {
-        Source::Cluster(client) => client.status(TIMEOUT).await,
-        Source::Engine(engine) => engine.status().await,
-    }
-}
-
 async fn write_backup(
     source: &Source,
     mut contents: Contents,
@@ -67,8 +58,7 @@ async fn write_backup(
     for id in &contents.unwritten {
         progress(&format!("{id} has no table, so the backup has no entries of it"));
     }
-    let Written { target, bytes, has_replica } =
-        source.write(contents, &args.file, write_all).await?;
+    let Written { target, bytes } = source.write(contents, &args.file, write_all).await?;
     match bytes {
         Ok(bytes) => {
             let is_output = target.is_standard_output();
@@ -80,13 +70,6 @@ async fn write_backup(
             } else {
                 say!("{message}")
             }
-            // A failed status request is harmless.
-            if !has_replica && status_of(source).await.is_ok_and(|it| has_durable_entries(&it)) {
-                warning(
-                    "the backup has no data of store.kv.crdt, because the node runs an older release; \
-                     upgrade it, or first run plimsoll copy crdt-durable:NAMESPACE SAVED",
-                );
-            }
             Ok(Exit::Done)
         }
         // Unlike in other commands, it is an error if the reader ends early, because the backup is then
@@ -96,10 +79,4 @@ async fn write_backup(
         }
         Err(error) => Err(target.incomplete(&error)),
     }
-}
-
-/// Returns true if the durable CRDT replica of a node contains any entry.
-fn has_durable_entries(status: &NodeStatus) -> bool {
-    let replica = status.crdt.as_ref().and_then(|crdt| crdt.spaces.get(&ReplicaKind::Durable));
-    replica.is_some_and(|replica| replica.status.registers > replica.status.tombstones)
 }

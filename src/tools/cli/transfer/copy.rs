@@ -259,5 +259,5 @@ fn copy_differs(what: &str) -> Error {
 
 /// Maximum difference between the deadlines of an entry and its copy, in milliseconds.
 ///
-/// A cluster with an older member counts from the write, and a namespace stores whole seconds.
+/// A leader of 0.1.3 may count from the write, and a namespace stores whole seconds.
 const CLOCKS_APART_MS_MAX: u64 = 10_000;

@@ -46,8 +46,8 @@ pub async fn import(args: ImportArgs) -> Result<Exit> {
     let Import { written, expired, other_deadlines, .. } = import;
     if other_deadlines > 0 {
         output::warning(&format!(
-            "{} got another deadline than in the file: a cluster with an older member counts from \
-             the write, one whose clocks disagree counts by the earliest, KV keeps whole seconds, and \
+            "{} got another deadline than in the file: a cluster whose clocks disagree counts \
+             by the earliest, KV keeps whole seconds, and \
              a store at most 100 years",
             entries(other_deadlines)
         ));
