@@ -171,7 +171,9 @@ fn function_at<'a>(text: &str, line: usize) -> Option<Function<'a>> {
     let head = line + text[line..].find(|char| char != ' ')?;
     let first_line = text[head..].lines().next()?;
     let is_qualifier = |word: &&str| {
-        word.starts_with("pub") || matches!(*word, "async" | "const" | "unsafe" | "in" | "super)")
+        word.starts_with("pub")
+            || word.ends_with(')')
+            || matches!(*word, "async" | "const" | "unsafe")
     };
     if first_line.split(' ').find(|word| !is_qualifier(word)) != Some("fn") {
         return None;

@@ -45,12 +45,13 @@ fn pages_and_history_respect_their_byte_limits() {
 }
 
 /// Situations that the runs must reach; otherwise the property does not cover them.
-const MARKS: [&str; 16] = [
+const MARKS: [&str; 17] = [
     "a machine is reloaded from its snapshot",
     "a machine is restored in a new epoch",
     "a page is followed by another",
     "a repeated command is answered from memory",
     "a transaction fails after its first operation",
+    "a used number comes with other writes",
     "a write lands on an expired entry",
     "a write makes room",
     "an advance removes entries",

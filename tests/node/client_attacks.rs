@@ -66,7 +66,8 @@ async fn invalid_request_ends_only_its_connection() {
     // Control case: the node accepts a valid request sent this way.
     let mut good = connection(&cluster).await;
     let answer = read_record(&mut good, 1).await;
-    assert_eq!(answer[..4], [1, 1, 1, 1], "an answer: a record that is there");
+    assert_eq!(answer[..3], [1, 1, 17], "an answer, read at a version");
+    assert_eq!(answer[12..14], [1, 1], "a record that is there");
 
     let record = record_request(1);
     let cuts = (0..record.len()).map(|end| vec![record[..end].to_vec()]);
@@ -89,18 +90,30 @@ async fn invalid_request_ends_only_its_connection() {
     }
     assert!(client.has(key("k"), PATIENCE).await.unwrap());
     let answer = read_record(&mut good, 2).await;
-    assert_eq!(answer[..4], [1, 2, 1, 1], "its connection is still served");
+    assert_eq!(answer[12..14], [1, 1], "its connection is still served");
 }
 
 /// A raw connection, that holds the secret and seals what it likes.
-async fn raw(cluster: &Cluster) -> RawPeer {
+async fn raw(cluster: &Cluster, preamble: &[u8]) -> RawPeer {
     let (own, mut others) = tokio::io::duplex(1 << 20);
     let mut stream = TcpStream::connect(&cluster.clients[0]).await.unwrap();
     tokio::spawn(async move { tokio::io::copy_bidirectional(&mut others, &mut stream).await });
-    let mut raw = RawPeer::open(own).await;
+    let mut raw = RawPeer::open_with(preamble, own).await;
     raw.send(&transport::frame(&greeting().encode().unwrap())).await;
     assert!(!raw.receive().await.is_empty(), "the node greets");
     raw
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_in_format_version_1_gets_only_the_status() {
+    let cluster = Cluster::founded().await;
+    let mut client = raw(&cluster, b"PLIMSOLL\x01").await;
+    client.send(&transport::frame(&record_request(1))).await;
+    let refusal = String::from_utf8_lossy(&client.receive().await).into_owned();
+    assert!(refusal.contains("to Plimsoll 0.1.3 first"), "{refusal}");
+
+    client.send(&transport::frame(&[1, 2, 0xa0, 0x9c, 0x01, 5])).await;
+    assert_eq!(client.receive().await[4..7], [1, 2, 6], "the answer is a status");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -108,9 +121,9 @@ async fn oversized_and_truncated_frames_end_only_their_connection() {
     let cluster = Cluster::founded().await;
     let client = cluster.client();
     assert!(!client.has(key("k"), PATIENCE).await.unwrap());
-    let mut oversized = raw(&cluster).await;
+    let mut oversized = raw(&cluster, transport::PREAMBLE).await;
     oversized.send(&(FRAME_BYTES_MAX as u32 + 1).to_be_bytes()).await;
-    let mut truncated = raw(&cluster).await;
+    let mut truncated = raw(&cluster, transport::PREAMBLE).await;
     truncated.send(&transport::frame(&record_request(1))[..9]).await;
     for mut peer in [oversized, truncated] {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -98,7 +98,7 @@ pub(crate) async fn counter_of_two_processes_costs_one_entry_for_each_step() {
             tokio::try_join!(own.increment("n", 1, options), remote.increment("n", 1, options));
         assert_eq!(sums.map(|(a, b)| a + b), Ok(4 * round + 3));
     }
-    assert_eq!(applied().await - before, 101, "one entry switches the format");
+    assert_eq!(applied().await - before, 100);
     assert_eq!(
         remote.increment("n", i64::MAX, options).await.unwrap_err().kind(),
         ErrorKind::Invalid

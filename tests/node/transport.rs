@@ -478,7 +478,7 @@ async fn connection_over_the_limit_is_rejected_with_the_reason() {
     let mut stream = TcpStream::connect(&address).await.unwrap();
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).await.unwrap();
-    assert_eq!(answer, [&support::PREAMBLE[..], &[2]].concat());
+    assert_eq!(answer, b"PLIMSOLL\x01\x02");
     drop(stream);
     full.await.unwrap();
 }

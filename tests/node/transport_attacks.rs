@@ -76,6 +76,24 @@ async fn both_sides_report_different_protocol_versions() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn peer_from_before_format_version_4_is_refused_with_the_upgrade_step() {
+    for version in [2, 3] {
+        let preamble = [&b"PLIMSOLL"[..], &[version]].concat();
+        let (mut older, own) = tokio::io::duplex(1_000);
+        older.write_all(&preamble).await.unwrap();
+        older.shutdown().await.unwrap();
+        let refusal = accepted(own).await.unwrap_err();
+
+        let (own, mut older) = tokio::io::duplex(1_000);
+        older.write_all(&preamble).await.unwrap();
+        for error in [refusal, opened(own).await.unwrap_err()] {
+            assert_eq!(error, TransportError::Version { peer: version });
+            assert!(error.to_string().contains("to Plimsoll 0.1.3 first, or stop"), "{error}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn peer_with_another_protocol_gets_no_response() {
     let (mut one, other) = tokio::io::duplex(1_000);
     one.write_all(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n").await.unwrap();

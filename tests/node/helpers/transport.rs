@@ -59,27 +59,31 @@ pub struct RawPeer {
     sent: u64,
 }
 
-pub const PREAMBLE: &[u8; 9] = b"PLIMSOLL\x01";
+pub const PREAMBLE: &[u8; 9] = b"PLIMSOLL\x04";
 
-fn noise(secret: &[u8; 32]) -> snow::Builder<'_> {
+fn noise(preamble: &[u8]) -> snow::Builder<'_> {
     snow::Builder::new("Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s".parse().unwrap())
-        .prologue(PREAMBLE)
+        .prologue(preamble)
         .unwrap()
-        .psk(0, secret)
+        .psk(0, &[7; 32])
         .unwrap()
 }
 
 impl RawPeer {
     /// Connects as the initiator and completes the handshake, without the greetings.
-    pub async fn open(mut stream: DuplexStream) -> Self {
-        let mut noise = noise(&[7; 32]).build_initiator().unwrap();
+    pub async fn open(stream: DuplexStream) -> Self {
+        Self::open_with(PREAMBLE, stream).await
+    }
+
+    pub async fn open_with(preamble: &[u8], mut stream: DuplexStream) -> Self {
+        let mut noise = noise(preamble).build_initiator().unwrap();
         let mut message = [0; 48];
         assert_eq!(noise.write_message(&[], &mut message).unwrap(), 48);
-        stream.write_all(PREAMBLE).await.unwrap();
+        stream.write_all(preamble).await.unwrap();
         stream.write_all(&message).await.unwrap();
         let mut answer = [0; 9 + 1 + 48];
         stream.read_exact(&mut answer).await.unwrap();
-        assert_eq!(&answer[..9], PREAMBLE);
+        assert_eq!(&answer[..9], preamble);
         assert_eq!(answer[9], 0, "welcome");
         assert_eq!(noise.read_message(&answer[10..], &mut []).unwrap(), 0);
         let keys = noise.into_stateless_transport_mode().unwrap();
@@ -91,7 +95,7 @@ impl RawPeer {
         let mut hello = [0; 9 + 48];
         stream.read_exact(&mut hello).await.unwrap();
         assert_eq!(&hello[..9], PREAMBLE);
-        let mut noise = noise(&[7; 32]).build_responder().unwrap();
+        let mut noise = noise(PREAMBLE).build_responder().unwrap();
         assert_eq!(noise.read_message(&hello[9..], &mut []).unwrap(), 0);
         let mut message = [0; 48];
         assert_eq!(noise.write_message(&[], &mut message).unwrap(), 48);

@@ -121,18 +121,19 @@ fn report_and_salvage_are_true_after_damage_anywhere() {
     let mut kinds_of_loss = BTreeSet::new();
     for seed in 0..20 {
         let mut random = Rng::with_seed(seed);
-        let written = write_folder(&mut random, StateMachine::new(8), true);
+        let first = StateMachine::new(8).in_older_format(FIRST_FORMAT);
+        let written = write_folder(&mut random, first, true);
         for (what, disk) in damaged_copies(&written.disk, &mut random) {
             let report = check_salvage(&written, &format!("{what}, seed {seed}"), disk);
             kinds_of_loss.insert((report.lost.is_empty(), report.is_end_lost));
         }
     }
     // The first snapshot of a restored cluster has data, on which the conditions in the log depend.
-    let (mut random, mut old) = (Rng::with_seed(0), StateMachine::new(5));
+    let (mut random, mut old) =
+        (Rng::with_seed(0), StateMachine::new(5).in_older_format(SHAPES_FORMAT));
     let value = Encoded::new(&"restored".into()).unwrap();
     let write = Write::Put { key: key(0), value, ttl: None, condition: Condition::None };
     old.apply(2, UnixMillis(1), &Command::new(Action::Write { write, make_room: false }));
-    old.switch_format(1, SHAPES_FORMAT);
     let mut restored = old.into_restored(8);
     restored.skip_to_revision(1 << 50);
     // Only the log can give the restore away if that snapshot is gone without a trace.

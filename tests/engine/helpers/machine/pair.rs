@@ -28,14 +28,21 @@ pub struct Pair {
     machine: StateMachine,
     twin: StateMachine,
     spec: Spec,
-    /// Replies of each session, with the log position of their first execution.
-    sessions: Sessions<(CommandResult, Execution)>,
+    sessions: Sessions<Executed>,
     /// Log index of the last command.
     index: u64,
     stamp: u64,
     clients: Vec<Client>,
     versions: Versions,
     clones: Vec<(StateMachine, Bytes)>,
+}
+
+/// The first execution of a command of a session.
+#[derive(Clone)]
+struct Executed {
+    action: Action,
+    reply: CommandResult,
+    execution: Execution,
 }
 
 /// State of a client session on the client's side.
@@ -218,6 +225,16 @@ impl Pair {
         execute: impl FnOnce(&mut Self, UnixMillis) -> CommandResult,
     ) -> Verdict {
         self.index += 1;
+        let name_of = |call: SessionStamp| (call.session.epoch, call.session.index);
+        let admitted =
+            call.map(|call| (call, self.sessions.admit(name_of(call), call.seq, call.low)));
+        // Two random actions rarely agree, so half of the used numbers come with their first action.
+        let action = match &admitted {
+            Some((_, Admission::Repeat(first))) if self.index.is_multiple_of(2) => {
+                first.action.clone()
+            }
+            _ => action,
+        };
         let command = Command { session: call, action };
         let stamp = UnixMillis(self.stamp);
         let outcome = self.machine.apply(self.index, stamp, &command);
@@ -228,24 +245,28 @@ impl Pair {
         let now = self.spec.advance_time(stamp);
         let execution = Execution { index: self.index, log_time: now };
         let mut repeats = None;
-        let expected = match call {
+        let expected = match admitted {
             None => execute(self, now),
-            Some(SessionStamp { session, seq, low }) => {
-                let session = (session.epoch, session.index);
-                match self.sessions.admit(session, seq, low) {
-                    Admission::Execute => {
-                        let reply = execute(self, now);
-                        self.sessions.record(session, seq, (reply.clone(), execution));
-                        reply
-                    }
-                    Admission::Repeat((reply, first)) => {
-                        repeats = Some(first);
-                        recorder.mark("a repeated command is answered from memory");
-                        reply
-                    }
-                    Admission::Refused(refused) => to_reply(refused),
-                }
+            Some((call, Admission::Execute)) => {
+                let reply = execute(self, now);
+                let action = command.action.clone();
+                let executed = Executed { action, reply: reply.clone(), execution };
+                self.sessions.record(name_of(call), call.seq, executed);
+                reply
             }
+            Some((_, Admission::Repeat(first)))
+                if first.action.writes() == command.action.writes() =>
+            {
+                repeats = Some(first.execution);
+                recorder.mark("a repeated command is answered from memory");
+                first.reply
+            }
+            Some((_, Admission::Repeat(_))) => {
+                recorder.mark("a used number comes with other writes");
+                let reason = RejectionReason::SequenceTooLow;
+                CommandResult::Refused(Rejection { reason, index: Some(0) })
+            }
+            Some((_, Admission::Refused(refused))) => to_reply(refused),
         };
         same("reply", &outcome.reply, &expected)?;
         same("place of a repeated command", &outcome.repeats, &repeats)?;
