@@ -92,7 +92,6 @@ cfg_if::cfg_if! {
 
         mod tools;
 
-        mod old_names;
     }
 }
 
@@ -112,7 +111,6 @@ pub use self::error::{Error, ErrorKind, Outcome, Result};
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub use self::fuzz::check_fuzzer_input;
-pub use self::old_names::modules::*;
 pub use self::policy::Actor;
 #[cfg(feature = "sql")]
 pub use self::store::SqlOptions;

@@ -4,4 +4,3 @@ pub use crate::collection::catalogue::MODELS as TOMBSTONE_COLLECTION;
 pub use crate::exchange::catalogue::MODELS as EXCHANGE;
 pub use crate::group::{NamedModel, SearchScope};
 pub use crate::lww_map::catalogue::MODELS as LWW_MAP;
-pub use crate::old_names::catalogue::*;

@@ -50,7 +50,6 @@ cfg_if::cfg_if! {
         pub mod lww_map;
         pub mod membership;
         mod mutant;
-        mod old_names;
         mod own_bug;
         mod page;
         pub mod progress;
@@ -62,6 +61,5 @@ cfg_if::cfg_if! {
         pub mod search;
         mod trace_format;
 
-        pub use old_names::kind;
     }
 }

@@ -21,4 +21,6 @@ mod totals;
 mod watchdog;
 mod world;
 
+#[cfg(madsim)]
+pub use production::main as madsim_main;
 pub use world::main;

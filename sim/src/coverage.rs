@@ -10,7 +10,6 @@ use plimsoll::limits::simulated::ByLimit;
 
 use crate::faults::FaultKind;
 use crate::limits::{self, RAFT, REPLICAS, never_crossed};
-pub use crate::old_names::Mark;
 use table::{CELLS, Cell};
 
 macro_rules! situations {

@@ -41,7 +41,6 @@ mod limits;
 #[doc(hidden)]
 pub mod link;
 mod names;
-mod old_names;
 mod packet;
 mod panics;
 #[cfg(madsim)]
@@ -60,7 +59,6 @@ pub mod world;
 #[cfg(not(target_family = "wasm"))]
 #[doc(hidden)]
 pub use heap::CountingAllocator;
-pub use old_names::modules::*;
 
 /// Includes `docs/simulation.md` as documentation, so that its examples run as doctests.
 #[cfg(doctest)]

@@ -16,7 +16,7 @@ fn main() -> ExitCode {
 /// Entry point of `cargo madsim`, which runs production nodes on a simulated async runtime.
 #[cfg(madsim)]
 fn madsim_main() -> ExitCode {
-    plimsoll_sim::production::cli::main(std::env::args().skip(1))
+    plimsoll_sim::cli::madsim_main(std::env::args().skip(1))
 }
 
 /// Prints an error, because this build lacks madsim, the simulated async runtime.

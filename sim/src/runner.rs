@@ -21,8 +21,6 @@ use crate::clients::scripted::ScriptedClient;
 use crate::coverage::Coverage;
 use crate::faults::Rates;
 use crate::limits;
-#[allow(deprecated)]
-pub use crate::old_names::Manner;
 pub use crate::panics::quiet_panics;
 pub(crate) use crate::promises::REPEATABLE;
 use crate::promises::Violation;

@@ -36,19 +36,3 @@ fn scenario_decides_which_parts_run(job: fn(Scenario, u64) -> Job) {
     }
 }
 search!(scenario_decides_which_parts_run, one_second, whole_run);
-
-#[allow(deprecated)]
-fn former_crdt_world_runs_to_its_end(job: fn(Scenario, u64) -> Job) {
-    use plimsoll_sim::crdt::CrdtWorld;
-    use plimsoll_sim::world::Deviations;
-
-    let recorded = run_seed(job, "crdt", 2);
-    let plan = recorded.schedule.plan.clone();
-    let mut world = CrdtWorld::new(plan, Deviations::Recorded(Box::new(recorded.schedule)), None);
-    let mut steps = 1;
-    while world.step().unwrap() {
-        steps += 1;
-    }
-    assert_eq!(steps, recorded.steps);
-}
-search!(former_crdt_world_runs_to_its_end, one_second, whole_run);

@@ -53,10 +53,6 @@ fn read_modules(folder: &Path, parent: &[String], sources: &mut BTreeMap<Module,
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_stem().unwrap().to_str().unwrap().to_owned();
-        // Former names point back to the modules that re-export them.
-        if name == "old_names" {
-            continue;
-        }
         let mut module = parent.to_vec();
         if path.is_dir() {
             module.push(name);

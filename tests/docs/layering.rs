@@ -44,7 +44,7 @@ fn wings_import_only_from_lower_wings() {
     let mut violations = Vec::new();
     for source in sources() {
         let Some(height) = WINGS.iter().position(|wing| *wing == source.wing) else { continue };
-        let allowed = [&WINGS[..=height], &["old_names", "mutant"]].concat();
+        let allowed = [&WINGS[..=height], &["mutant"]].concat();
         let code = source.text.lines().flat_map(|line| line.split("//").next());
         for path in code.flat_map(|line| line.split("crate::").skip(1)) {
             let names: Vec<_> = path.split(|c: char| !c.is_alphabetic() && c != '_').collect();

@@ -10,7 +10,6 @@ use super::types::{
     MemberList, MemberSet, Payload, Replica, Request, SenderState, Stamp, WriteSet,
 };
 
-pub use crate::old_names::collection_effects::*;
 
 /// Returns the state of the cluster after an event.
 #[must_use]

@@ -50,7 +50,6 @@ use events::Event;
 use mutants::{Mutant, Rules};
 use state::State;
 
-pub use crate::old_names::collection_modules::*;
 
 /// A model of a small cluster whose members garbage-collect the tombstones of deleted keys.
 ///

@@ -8,7 +8,6 @@ use super::rule::{self, Answer, Exchange, KEYS};
 use super::state::{Server, State};
 use crate::collection::types::{Stamp, WriteSet};
 
-pub use crate::old_names::exchange_events::*;
 
 /// An event in a model of two replicas, in which one replica (the requester) copies the state of
 /// the other (the server).

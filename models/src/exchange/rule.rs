@@ -21,7 +21,6 @@
 use crate::collection::rule::merged_entry;
 use crate::collection::types::{Incarnation, Stamp, WriteSet};
 
-pub use crate::old_names::exchange_rule::*;
 
 /// Number of keys in the model.
 pub const KEYS: usize = 2;

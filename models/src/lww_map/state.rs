@@ -12,7 +12,6 @@ use super::bounds::Bounds;
 use super::history::{History, KEYS, Writes};
 use super::operations::{self, has_value_in_memory};
 
-pub use crate::old_names::lww_map_state::*;
 
 /// One state of a modelled cluster whose replicas each store a last-writer-wins map.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

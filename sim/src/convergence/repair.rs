@@ -52,10 +52,6 @@ pub struct Repair {
     pub took_ms: u64,
 }
 
-/// Deprecated alias of [`ReplicaPair`].
-#[deprecated(note = "renamed to `ReplicaPair`")]
-pub type Twins = ReplicaPair;
-
 /// Two simulated CRDT replicas, used to measure the cost of repairing an outdated replica.
 ///
 /// Both replicas hold the same test data: 22-byte keys with 64-byte values.

@@ -249,13 +249,6 @@ fn write_and_measure_arrivals_ms(cluster: &mut Swarm, writer: u64, key_name: &st
     arrivals_ms
 }
 
-/// Deprecated alias of [`longest_delay_while_member_is_down`].
-#[must_use]
-#[deprecated(note = "renamed to `longest_delay_while_member_is_down`")]
-pub fn beside_a_gone_member(writes: usize, seed: u64) -> u64 {
-    longest_delay_while_member_is_down(writes, seed)
-}
-
 /// Returns a percentile of sorted numbers by the nearest-rank method, or 0 for an empty slice.
 fn percentile(sorted: &[u64], percent: usize) -> u64 {
     let position = (sorted.len() * percent).div_ceil(100).saturating_sub(1);

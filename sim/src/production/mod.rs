@@ -66,7 +66,6 @@ mod wire;
 
 #[doc(hidden)]
 pub use crate::heap::CountingAllocator;
-pub use crate::old_names::production_cli as cli;
 pub(crate) use report::Report;
 
 use event_log::EventLog;

@@ -45,7 +45,7 @@ use std::fmt;
 use std::panic::Location;
 
 use crate::names::NodeName;
-pub use crate::old_names::Invariant;
+pub use crate::world::Invariant;
 pub(crate) use checker::Checker;
 pub(crate) use durability::DurableState;
 pub(crate) use durability::damage_is_refused::{check_damaged_snapshots, undetected_damage};

@@ -17,8 +17,6 @@ pub(crate) use message::Received;
 pub use message::{CrdtMessage, RaftMessage};
 
 use crate::names::NodeName;
-#[allow(deprecated)]
-pub use crate::old_names::{Said, Saying, What};
 
 /// Unix time at which each simulation starts, in milliseconds.
 pub const WALL_START_MS: u64 = 1_700_000_000_000;

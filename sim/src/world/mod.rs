@@ -51,8 +51,6 @@ pub use clock::HostClock;
 pub(crate) use disk_faults::{crash_and_maybe_lose_power, cut_power};
 pub use host::Host;
 pub use run::FaultSource;
-/// Source of the faults in a simulated cluster. This is the former name of [`FaultSource`].
-pub use run::FaultSource as Deviations;
 pub(crate) use run::SLOT_US;
 #[cfg(madsim)]
 pub(crate) use workload::ClientAction;

@@ -99,4 +99,3 @@ pub use trie_comparison::TrieComparison;
 pub use view::VisibleValue;
 pub use write_id_set::WriteIdSet;
 
-pub use crate::old_names::crdt::*;

@@ -65,7 +65,6 @@ pub use peer::Peer;
 #[cfg(feature = "node")]
 pub(crate) use removal::Verdict;
 
-pub use crate::old_names::gossip::*;
 
 /// Number of members to which a replica sends a new write, or a list of recent write ids.
 const FANOUT: usize = 3;

@@ -90,4 +90,3 @@ pub(crate) use wire::{FIRST_FORMAT, OLDEST_PEER_FORMAT, SHAPES_FORMAT};
 
 #[doc(hidden)]
 pub use crate::core::types::increment::Increment;
-pub use crate::old_names::kv::*;

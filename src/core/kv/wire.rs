@@ -44,7 +44,6 @@ pub(crate) const OLDEST_PEER_FORMAT: u8 = 4;
 /// Newest format version that this release knows.
 pub const NEWEST_FORMAT: u8 = 4;
 
-pub use crate::old_names::kv::wire_functions::*;
 
 const RESULT_WRITTEN: u8 = 0;
 const RESULT_TRANSACTED: u8 = 1;

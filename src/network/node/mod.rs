@@ -150,7 +150,6 @@ pub(crate) use restore::token_floor;
 pub use restore::{recover_alone, restore_to};
 pub use saved::{SavedMachine, read_machine, read_replica};
 
-pub use crate::old_names::node::*;
 
 /// A running node of a cluster. It stops when it is closed or dropped.
 pub struct ClusterNode {

@@ -26,7 +26,6 @@ use crate::core::raft::AppliedCommand;
 use crate::core::types::entry::{Operation, PutOptions};
 use crate::core::types::keyspace::Keyspace;
 
-pub use crate::old_names::recorder::module::*;
 
 /// Placeholder client id for writes that are known only from the log.
 const UNKNOWN_CLIENT: u8 = u8::MAX;

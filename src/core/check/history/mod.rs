@@ -39,7 +39,6 @@ use crate::core::types::value::Value;
 
 pub(crate) use display::ShortVersion;
 
-pub use crate::old_names::check::history::*;
 
 /// A recording of client calls to a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -53,7 +53,6 @@ use crate::core::types::value::{Encoded, Value};
 
 pub use types::{FullKey, Profile, Rejection, Revision};
 
-pub use crate::old_names::check::spec::*;
 
 /// A simple model of a store. Several stores can share it, if each has a keyspace of its own.
 #[derive(Clone, Debug, PartialEq, Eq)]

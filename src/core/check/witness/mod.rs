@@ -30,7 +30,6 @@ use crate::core::types::entry::Version;
 use replay::Replay;
 use results::Mismatch;
 
-pub use crate::old_names::check::witness::*;
 
 /// The reason why replaying a history in log order does not prove that it is linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]

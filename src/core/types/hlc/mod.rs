@@ -29,7 +29,6 @@ use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::{DecodeError, Reader, Writer};
 use crate::core::types::limits::CLOCK_RESERVE_MS;
 
-pub use crate::old_names::hlc::*;
 
 /// First value of [`HybridClock::lead_ms`], in milliseconds.
 ///
