@@ -146,7 +146,7 @@ DEEP = {
     "frameworks": in_deep(
         "frameworks", "build_bindings", *ENGINE, "bindings/Cargo.*", "bindings/core", "bindings/python", "!*.md"
     ),
-    "api": in_deep("api", "true", *ENGINE, "bugs", "sim", "models", "!models/proof", ".ci/public-api", "!*.md"),
+    "api": in_deep("api", "true", *ENGINE, "bugs", "sim", "models", "!models/proof", ".ci/old-programs", "!*.md"),
     "package": in_deep(
         "package",
         "true",

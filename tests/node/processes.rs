@@ -419,7 +419,7 @@ fn recover(processes: &mut Processes) {
     assert!(processes.cli(&["set", "deployments", "late", "v"]).0);
     processes.become_equal();
     (0..NODES).for_each(|node| processes.kill(node));
-    let data_dir = ["recover", "--data-dir", "c/n2/data"];
+    let data_dir = ["recover", "--folder", "c/n2/data"];
     let (is_done, text) = processes.cli(&data_dir);
     assert!(!is_done && text.contains("--force-new-cluster"), "{text}");
     let (is_done, text) = processes.cli(&[&data_dir[..], &["--force-new-cluster"]].concat());

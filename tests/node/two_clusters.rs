@@ -171,7 +171,7 @@ fn restored_or_recovered_node_serves_while_former_members_run() {
             cluster.restore_at(0);
         } else {
             cluster.kill(0);
-            cluster.succeed(0, &["recover", "--data-dir", "c/n1/data", "--force-new-cluster"]);
+            cluster.succeed(0, &["recover", "--folder", "c/n1/data", "--force-new-cluster"]);
         }
         let earlier = cluster.log(0).len();
         cluster.run(0);
@@ -201,7 +201,7 @@ fn client_follows_a_recovery_and_never_returns_to_the_former_members() {
     let mut own = former;
     (0..3).for_each(|node| cluster.kill(node));
     for _ in 0..2 {
-        cluster.succeed(0, &["recover", "--data-dir", "c/n1/data", "--force-new-cluster"]);
+        cluster.succeed(0, &["recover", "--folder", "c/n1/data", "--force-new-cluster"]);
         cluster.run(0);
         let before = std::mem::replace(&mut own, cluster.wait(PATIENCE, cluster_id));
         assert_ne!(own, before);

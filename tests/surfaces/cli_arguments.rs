@@ -31,42 +31,32 @@ fn script_gets_the_arguments_after_its_name() {
     for (arguments, printed) in [
         (&["run", "s.lua", "--help"][..], "false\t--help\n"),
         (&["run", "s.lua", "--version", "-h"], "false\t--version\t-h\n"),
-        (&["run", "s.lua", "a", "--config", "c.yaml"], "false\ta\t--config\tc.yaml\n"),
         (&["run", "s.lua", "--", "--config", "c.yaml"], "false\t--config\tc.yaml\n"),
-        (&["run", "--config", "c.yaml", "s.lua", "--config", "x"], "true\t--config\tx\n"),
-        // Options of `run` that directly follow the script.
-        (&["run", "s.lua", "--config", "c.yaml", "--help"], "true\t--help\n"),
-        (&["run", "s.lua", "--sandbox", "--time", "9s", "--config=c.yaml", "a"], "true\ta\n"),
+        (&["run", "--", "s.lua", "--folder", "data"], "false\t--folder\tdata\n"),
+        (&["run", "--config", "c.yaml", "s.lua", "--", "--config", "x"], "true\t--config\tx\n"),
+        (&["run", "--sandbox", "--time", "9s", "--config=c.yaml", "s.lua", "a"], "true\ta\n"),
     ] {
         let ran = run(&folder, arguments);
         assert_eq!((ran.code, &*ran.stdout), (0, printed), "{arguments:?}: {ran:?}");
     }
     assert!(run(&folder, &["run", "--help"]).stdout.contains("Usage: "));
-
-    fs::write(folder.path().join("other.toml"), "[a]\n").unwrap();
-    let ran = run(&folder, &["run", "s.lua", "--config", "other.toml"]);
-    assert!(ran.code == 2 && ran.stderr.contains("write -- before it"), "{ran:?}");
 }
 
 #[test]
-fn folder_after_the_script_reaches_it_with_a_warning() {
+fn option_of_run_after_the_script_is_an_error() {
     let folder = TempDir::new().unwrap();
-    fs::write(folder.path().join("s.lua"), "io.write(table.concat(arg, ' '))").unwrap();
-    for (line, printed, warns) in [
-        ("run s.lua --folder data", "--folder data", true),
-        ("run s.lua --folder=data a", "--folder=data a", true),
-        ("run s.lua --actor ann --folder data", "--folder data", true),
-        ("--actor ann run s.lua --folder data", "--folder data", true),
-        // In these lines, the option is clearly meant for the one that gets it.
-        ("run --folder data s.lua", "", false),
-        ("run --folder data s.lua --folder out", "--folder out", false),
-        ("run s.lua -- --folder data", "--folder data", false),
-        ("run -- s.lua --folder data", "--folder data", false),
-        ("run s.lua a --folder data", "a --folder data", false),
+    fs::write(folder.path().join("s.lua"), "print('has run')").unwrap();
+    for (line, option) in [
+        ("run s.lua --sandbox", "--sandbox"),
+        ("run s.lua a --unknown --sandbox", "--sandbox"),
+        ("run s.lua --folder=data a", "--folder"),
+        ("run s.lua --config", "--config"),
+        ("run --folder data s.lua --folder out", "--folder"),
+        ("--actor ann run - --time 5s -- a", "--time"),
     ] {
         let ran = run(&folder, &Vec::from_iter(line.split(' ')));
-        assert_eq!((ran.code, &*ran.stdout), (0, printed), "{line}: {ran:?}");
-        assert_eq!(ran.stderr.contains("write it before the script"), warns, "{line}: {ran:?}");
+        assert_eq!((ran.code, &*ran.stdout), (2, ""), "{line}: {ran:?}");
+        assert!(ran.stderr.contains(&format!("put {option} before the script")), "{line}: {ran:?}");
     }
 }
 

@@ -279,20 +279,6 @@ fn comparison_with_real_stores_catches_a_wrong_model() {
 }
 
 #[test]
-fn schedules_of_the_previous_release_tell_their_stories() {
-    let reports = Vec::from_iter(include_str!("../explore/replays.txt").split("failed: ").skip(1));
-    assert_eq!(reports.len(), 6);
-    for report in reports {
-        let (title, story) = report.split_once('\n').unwrap();
-        let (name, _) = title.rsplit_once(" (").unwrap();
-        let schedule = story.split_whitespace().last().unwrap();
-        let arguments = ["explore", "replays.lua", "--test", name, "--replay", schedule];
-        let replayed = run(format!("{ROOT}/tests/explore"), &arguments);
-        assert_eq!(replayed.stdout, format!("failed: {name} (1 run)\n{story}"));
-    }
-}
-
-#[test]
 fn story_has_the_clock_readings_of_a_library_only_if_they_matter() {
     let folder = tempdir().unwrap();
     let modules = folder.path().join("lua_modules/share/lua/5.4");
@@ -338,12 +324,13 @@ fn failure_is_told_as_in_the_manual_and_can_be_replayed_and_drawn() {
     let schedule = ran.stdout.split_whitespace().last().unwrap();
     let replayed = run(&folder, &["explore", "visits.lua", "--replay", schedule]);
     assert!(replayed.stdout.lines().skip(1).eq(ran.stdout.lines().skip(1)), "{replayed:?}");
-    assert_eq!(run(&folder, &["explore", "visits.lua", "--replay", "0.0"]).code, 2);
+    assert_eq!(run(&folder, &["explore", "visits.lua", "--replay", "3-0.0"]).code, 2);
 
     // The versions 0.1.1 and 0.1.2 have printed these schedules.
     for old_schedule in ["3.4", "2-3.4"] {
         let old = run(&folder, &["explore", "visits.lua", "--replay", old_schedule]);
-        assert_eq!(old.stdout, replayed.stdout.replace(schedule, old_schedule));
+        let text = format!("{}{}", old.stdout, old.stderr);
+        assert!(old.code != 0 && text.contains("not a schedule of this release"), "{old:?}");
     }
 }
 

@@ -38,7 +38,6 @@ fn advice_of_run_leads_to_a_script_that_runs() {
         assert!(ran.code == 2 && ran.stderr.contains(&format!("; {SKIP} leaves out")), "{ran:?}");
         for line in [
             format!("run --config _index.yaml {SKIP} main.lua"),
-            format!("run main.lua --config _index.yaml {SKIP}"),
             format!("{SKIP} --config _index.yaml run main.lua"),
         ] {
             let ran = run_line(&folder, &line);

@@ -62,7 +62,7 @@ fn full_store_is_read_saved_and_salvaged_in_the_same_memory() {
     // A process can end before it has removed its older snapshot. The restore puts all data into one.
     let script = r#"export TOKIO_WORKER_THREADS=2; ulimit -d 260000; raft=.plimsoll/_sys/raft
 "$0" run "$1" 4000 | cut -f 1; "$0" backup saved >&2; rm -r .plimsoll; cat saved | "$0" restore - >&2
-"$0" recover --data-dir .plimsoll --force-new-cluster >&2
+"$0" recover --folder .plimsoll --force-new-cluster >&2
 "$0" has app:deployments k1 >&2; "$0" backup saved >&2
 printf '!' | dd of="$(ls $raft/snapshot-* | tail -n 1)" bs=1 seek=1 conv=notrunc
 for flag in '' --unverified; do

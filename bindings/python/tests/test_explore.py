@@ -361,7 +361,7 @@ def test_debugger_can_stop_in_a_replay():
         raise KeyError
 
     with pytest.raises(KeyError):
-        twice(work, replay="0.0")
+        twice(work, replay="3-0.0")
 
 
 def example(page):

@@ -12,7 +12,6 @@
 //! | `search` | which move to make: depth first, and small bounds first |
 //! | `walk` | random runs, for a test whose search is long |
 //! | `options` | the bounds of a test, and the text of a replay |
-//! | `edition` | the release whose moves a replay has |
 //! | `story` | a run in words |
 //!
 //! The code of an actor can't be copied, so each run starts from the beginning. There is no
@@ -22,7 +21,6 @@
 //! to report how actors and the body end. An actor may wait for several calls at once.
 
 mod call;
-mod edition;
 mod options;
 mod run;
 mod search;
@@ -31,7 +29,6 @@ mod story;
 mod walk;
 
 pub use call::{Call, Operation, Reply, StoreId};
-pub use edition::Edition;
 pub use options::Options;
 pub use run::{Ending, Run, Ticket};
 pub use search::{Report, Search, Verdict};

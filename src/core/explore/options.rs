@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::edition::Edition;
 use super::run::{Bounds, FAULTS, Rules, WAIT_MS_MAX};
 use crate::core::types::error::{Error, Result};
+
+/// Start of the text of a schedule. A schedule counts moves, so the number must grow whenever the moves change.
+pub(super) const SCHEDULE_PREFIX: &str = "3-";
 
 /// The options of a test.
 #[derive(Clone)]
@@ -37,25 +39,12 @@ impl Options {
             )));
         }
         let without = FAULTS.map(|fault| without.iter().any(|name| name == fault));
-        let turn =
-            |text: &str| text.split_once('.').and_then(|(a, b)| a.parse().ok().zip(b.parse().ok()));
-        let edition = replay.map(Edition::of).unwrap_or_default();
-        let parse = |text: &str| {
-            let turns: Option<_> =
-                text.trim().trim_start_matches(edition.prefix()).split('-').map(turn).collect();
-            turns.ok_or_else(|| {
-                Error::invalid(format!(
-                    "replay: {text:?} is not a schedule; copy that of a failure"
-                ))
-            })
-        };
         let bounds = Bounds {
             faults: count("faults", faults)?,
             preemptions: count("preemptions", preemptions)?,
             without,
         };
-        let rules = Rules { edition, ..Rules::default() };
-        Ok(Self { bounds, rules, replay: replay.map(parse).transpose()? })
+        Ok(Self { bounds, rules: Rules::default(), replay: replay.map(parse_schedule).transpose()? })
     }
 
     /// Sets the longest time of a call and of a pause, in seconds. Both may be infinite.
@@ -74,4 +63,19 @@ impl Options {
             Some(milliseconds("longest_pause", longest_pause)?).filter(|ms| *ms < WAIT_MS_MAX);
         Ok(self)
     }
+}
+
+/// Parses a schedule such as `3-2.1-7.3`, which makes the move 1 at the depth 2 and the move 3 at the depth 7.
+fn parse_schedule(text: &str) -> Result<BTreeMap<usize, usize>> {
+    let parse_turn = |turn: &str| {
+        let (depth, index) = turn.split_once('.')?;
+        Some((depth.parse().ok()?, index.parse().ok()?))
+    };
+    let turns = text.trim().strip_prefix(SCHEDULE_PREFIX);
+    turns.and_then(|turns| turns.split('-').map(parse_turn).collect()).ok_or_else(|| {
+        Error::invalid(format!(
+            "replay: {text:?} is not a schedule of this release; run the test without it, and copy \
+             the schedule of the failure, which starts with {SCHEDULE_PREFIX}"
+        ))
+    })
 }

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::call::ActorId;
-use super::options::Options;
+use super::options::{Options, SCHEDULE_PREFIX};
 use super::run::{Bounds, FAULTS, KnownLoops, Loops, Move, Run, Stop};
 use super::story::{self, Line};
 use super::walk::Walk;
@@ -374,7 +374,7 @@ impl Search {
             ),
         };
         let turns = if schedule.is_empty() { "0.0".to_owned() } else { schedule.join("-") };
-        let schedule = format!("{}{turns}", run.rules.edition.prefix());
+        let schedule = format!("{SCHEDULE_PREFIX}{turns}");
         Report { schedule, story: run.story.take().unwrap_or_default(), ..report }
     }
 

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::call::{ActorId, Answer, BODY, Call, Operation, Reply, StoreId};
-use super::edition::Edition;
 use crate::core::kv::{
     Action, Command, CommandResult, FreeSpace, QualifiedKey, Record, StateMachine, Write,
     WriteResult,
@@ -55,7 +54,6 @@ pub struct Stores {
     /// These outlive the run, as the handles do.
     pub models: Vec<StoreModel>,
     machines: Vec<StateMachine>,
-    edition: Edition,
     pub elapsed_ms: u64,
     /// Microseconds by which the clock of the actors is ahead of `elapsed_ms`.
     pub fraction_us: u64,
@@ -119,9 +117,9 @@ struct Gossip {
 
 impl Stores {
     /// Returns the same stores without data.
-    pub fn emptied(self, edition: Edition) -> Self {
+    pub fn emptied(self) -> Self {
         let machines = (0..self.models.len()).map(empty_machine).collect();
-        Self { models: self.models, machines, edition, ..Self::default() }
+        Self { models: self.models, machines, ..Self::default() }
     }
 
     /// Returns the open stores that have the data of a model.
@@ -309,7 +307,7 @@ impl Stores {
     pub fn refusal(&self, call: &Call, kind: ErrorKind) -> Error {
         // A node reports an outcome also for a read, and a database does not. The handle adds that of a write.
         let is_sql = call.store.is_some_and(|store| self.models[store].kind == Kind::Sql);
-        if is_sql || self.edition < Edition::Third {
+        if is_sql {
             return injected(kind);
         }
         injected(kind).with_outcome(Outcome::None)
@@ -407,13 +405,13 @@ impl Stores {
             _ => Condition::Absent,
         };
         let value = Encoded::new(&format!("lock-{lock}").into())?;
-        let ttl = Ttl::from_ms(life_ms)?.filter(|_| self.edition >= Edition::Third);
+        let ttl = Ttl::from_ms(life_ms)?;
         let command = single(Write::Put { key: key.clone(), value, ttl, condition });
         let CommandResult::Written(WriteResult::Put { version, .. }) =
             self.apply(holder, store, &command)
         else {
             let meets_data = self.lock_at(store, key).is_none();
-            let error = if meets_data && self.edition >= Edition::Third {
+            let error = if meets_data {
                 Error::already_exists(
                     "its key holds data that is not a lock; give the lock a key of its own",
                 )
@@ -427,8 +425,7 @@ impl Stores {
         // A watch sees the deadline of this write. The entry then stays, as if the holder renewed it.
         self.set_deadline(store, key, None);
         let passes_on = !keep_after_crash
-            && self.models[store].lone_folder.is_some()
-            && self.edition >= Edition::Third;
+            && self.models[store].lone_folder.is_some();
         self.locks.push(Lock {
             store,
             key: key.clone(),
@@ -475,7 +472,7 @@ impl Stores {
         let is_held =
             |lock: &&Lock| lock.store == store && lock.version == version && lock.end.is_none();
         let lock = self.locks.iter().find(is_held)?;
-        (self.edition >= Edition::Third).then(|| self.now().after(lock.life_ms))
+        Some(self.now().after(lock.life_ms))
     }
 
     /// Returns the `reason` why a lock is no longer held, or None if it is.
@@ -492,7 +489,6 @@ impl Stores {
             "released" => Error::new(ErrorKind::Canceled, format!("the lock {key:?} is released")),
             _ => {
                 let problem = match reason {
-                    _ if self.edition < Edition::Third => reason,
                     "removed" => "its entry was removed or overwritten",
                     _ => "no renewal was confirmed within its ttl",
                 };

@@ -272,15 +272,8 @@ fn namespaces(engine: &Plimsoll) -> Result<Namespaces, Error> {
 
 /// Opens the engine with the configuration that the arguments name, or with the built-in one.
 async fn open(args: &ConfigArgs) -> Result<Plimsoll, Error> {
-    let config = load_config(&args.folder, args.config.as_deref())
-        .map_err(|error| if args.is_after_script { with_script_hint(error) } else { error })?;
+    let config = load_config(&args.folder, args.config.as_deref())?;
     Ok(Plimsoll::open(config).await?.as_actor(args.actor.to_actor()))
-}
-
-fn with_script_hint(error: Error) -> Error {
-    let hint =
-        "plimsoll reads --config after the script too; write -- before it to pass it to the script";
-    error.with_detail("hint", hint)
 }
 
 /// Returns the configuration of `--folder`, that of `--config`, or the built-in one.

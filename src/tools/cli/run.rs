@@ -40,13 +40,6 @@ pub async fn run(args: RunArgs) -> Exit {
         Ok(source) => source,
         Err(error) => return error.into(),
     };
-    if args.passes_folder_to_script {
-        output::warning(
-            "--folder after the script goes to the script, and so do all later words, even --sandbox. It does not \
-             choose the stores; write it before the script to open that folder, or write -- before it to pass \
-             it on without this warning",
-        );
-    }
     let engine = match open(&args.config).await {
         Ok(engine) => engine,
         Err(error) => return error.into(),

@@ -7,7 +7,7 @@ from hosts import CLUSTER, CRDT, FAULTS, HAS_NAMESPACES, RAFT, replace, shell, u
 
 DAY = 86_400
 RESTORE = "restore saved --config plimsoll.yaml"
-RECOVER = "recover --data-dir data --force-new-cluster"
+RECOVER = "recover --folder data --force-new-cluster"
 REPAIR = "repair-clock --config plimsoll.yaml"
 
 

@@ -9,13 +9,12 @@
 
 use super::{Run, Wait};
 use crate::core::explore::call::{ActorId, Call, Operation};
-use crate::core::explore::edition::Edition;
 
 impl Run {
     /// Lets a microsecond pass.
     fn move_clock(&mut self) {
         // A probe asks whether a loop ends while the time stands still.
-        if self.rules.edition >= Edition::Third && self.probe.is_none() {
+        if self.probe.is_none() {
             self.stores.fraction_us += 1;
         }
     }
@@ -54,14 +53,12 @@ impl Run {
     ///
     /// Readings in a row count as one, because libraries make many, and each choice multiplies the runs.
     pub(super) fn keeps_turn(&self) -> bool {
-        let has_no_choice = self.has_just_read_clock || self.rules.edition < Edition::Third;
-        has_no_choice && self.reads_clock(self.last)
+        self.has_just_read_clock && self.reads_clock(self.last)
     }
 
     /// Returns true if a call is a library's reading of the clock, which a story may leave out.
     pub(super) fn is_library_reading(&self, id: ActorId, call: &Call) -> bool {
-        self.rules.edition >= Edition::Third
-            && self.actors[id].site.is_in_library
+        self.actors[id].site.is_in_library
             && matches!(call.operation, Operation::Now)
     }
 

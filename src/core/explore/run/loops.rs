@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::kinds::{Fate, Move};
 use super::{Actor, Run, Stop};
 use crate::core::explore::call::ActorId;
-use crate::core::explore::edition::Edition;
 
 pub const FREE_REPEATS: u32 = 2;
 const REPEATS_BEFORE_PROBE: u32 = 12;
@@ -88,12 +87,7 @@ impl Actor {
 
 impl Run {
     pub(super) fn is_parked(&self, id: ActorId) -> bool {
-        let limit = if self.rules.edition == Edition::First {
-            Some(REPEATS_MAX)
-        } else {
-            self.actors[id].limit()
-        };
-        limit.is_some_and(|limit| self.actors[id].repeats() >= limit)
+        self.actors[id].limit().is_some_and(|limit| self.actors[id].repeats() >= limit)
     }
 
     /// Returns the actor of the latest step with its stack, if it is in a long loop that has no limit.
@@ -101,7 +95,7 @@ impl Run {
         let actor = &self.actors[self.last];
         let least = actor.rounds.watches_since_ms.map_or(REPEATS_BEFORE_PROBE, |_| REPEATS_MAX);
         let is_long = !actor.has_ended && actor.repeats() >= least && actor.limit().is_none();
-        (is_long && self.rules.edition != Edition::First).then_some((self.last, actor.stack))
+        is_long.then_some((self.last, actor.stack))
     }
 
     pub(super) fn parking(&self, loops: Loops) -> Option<Move> {
@@ -133,7 +127,7 @@ impl Run {
     /// Lets all loops start over, because a store has changed. A parked actor first ends its sleep.
     pub(super) fn restart_loops(&mut self) {
         for id in 1..self.actors.len() {
-            let is_parked = self.is_parked(id) && self.rules.edition != Edition::First;
+            let is_parked = self.is_parked(id);
             let rounds = std::mem::take(&mut self.actors[id].rounds);
             if is_parked {
                 self.actors[id].paused_until_ms = rounds.awake_ms(self.stores.elapsed_ms);
@@ -145,7 +139,7 @@ impl Run {
     /// the time at which something else happens.
     pub(super) fn next_round_ms(&self, id: ActorId, event_ms: u64) -> Option<u64> {
         let (rounds, now_ms) = (&self.actors[id].rounds, self.stores.elapsed_ms);
-        if self.rules.edition == Edition::First || !self.is_parked(id) {
+        if !self.is_parked(id) {
             return None;
         } else if rounds.released.0 != self.length {
             // Another actor may have set a variable.

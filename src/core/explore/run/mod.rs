@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Poll, Waker};
 
 use super::call::{ActorId, Answer, BODY, Call, Operation, mix};
-use super::edition::Edition;
 use super::stores::{Stores, is_injected};
 use super::story::{Line, Site, Teller};
 pub use kinds::{Bounds, FAULTS, Fate, Move};
@@ -157,7 +156,7 @@ impl Run {
         let Self { number, stores, rules, sites, stacks, .. } = std::mem::take(self);
         *self = Self {
             number: number + 1,
-            stores: stores.emptied(rules.edition),
+            stores: stores.emptied(),
             rules,
             earlier_stacks: stacks,
             sites,
@@ -288,7 +287,7 @@ impl Run {
             waker,
         };
         // A reading has no latency of its own, but the call before it may not have used up its latency.
-        if !is_reading || self.rules.edition < Edition::Third {
+        if !is_reading {
             self.actors[self.current].ready_ms = self.stores.elapsed_ms;
         }
         self.actors[self.current].waits.push(wait);

@@ -6,7 +6,6 @@ use super::kinds::{Bounds, CRASH, Fate, Move, PAUSE};
 use super::loops::{FREE_REPEATS, Loops};
 use super::{FORCED_STEPS_PER_STEP, Run, STEPS_MAX, Wait};
 use crate::core::explore::call::{ActorId, Answer, Call, Operation, Reply};
-use crate::core::explore::edition::Edition;
 use crate::core::explore::stores::{Kind, injected};
 use crate::core::types::error::{ErrorKind, Outcome};
 use crate::core::types::fault_errors::PAIRS;
@@ -166,7 +165,6 @@ impl Run {
         };
         // An update passes an error on only after its timeout, so that takes two faults.
         let may_time_out = self.faults.iter().sum::<u32>() + 1 < bounds.faults
-            && self.rules.edition != Edition::First
             && ready
                 .iter()
                 .flat_map(|id| &self.actors[*id].waits)
@@ -192,7 +190,6 @@ impl Run {
         use Operation::*;
         let wait = &self.actors[id].waits[self.ready_call(id).unwrap_or(0)];
         let call = &wait.call;
-        let is_first_edition = self.rules.edition == Edition::First;
         let mut fates = match call.operation {
             Now => Vec::new(),
             Write(_) | Resolve(_) | Lock { .. } | Release(_) => vec![CrashBefore, CrashAfter],
@@ -200,7 +197,7 @@ impl Run {
         };
         let store = call.store.map(|store| self.stores.models[store].kind);
         // The first two pairs have both outcomes, and the retries of an update depend on nothing else.
-        let has_two = is_first_edition || wait.is_retried && store == Some(Kind::Raft);
+        let has_two = wait.is_retried && store == Some(Kind::Raft);
         for &(kind, outcome) in if has_two { &PAIRS[..2] } else { &PAIRS } {
             match (&call.operation, outcome) {
                 _ if matches!(store, Some(Kind::Memory { .. })) => {}
@@ -215,12 +212,8 @@ impl Run {
                 _ => {}
             }
         }
-        if !is_first_edition || !matches!(call.operation, Write(_)) {
-            fates.extend(self.stores.unheard(id, call).map(Stale));
-        }
-        fates.extend(
-            (!is_first_edition && self.stores.may_miss_expiry(call)).then_some(BeforeExpiry),
-        );
+        fates.extend(self.stores.unheard(id, call).map(Stale));
+        fates.extend(self.stores.may_miss_expiry(call).then_some(BeforeExpiry));
         fates.extend(self.may_lag(id).then_some(Lagging));
         fates
     }
@@ -233,7 +226,7 @@ impl Run {
         };
         // The change travels to the watch as the answer to a call does.
         let arrival_ms = written_ms + self.rules.latency_ms;
-        self.rules.edition >= Edition::Third && timeout_ms.max(self.stores.elapsed_ms) < arrival_ms
+        timeout_ms.max(self.stores.elapsed_ms) < arrival_ms
     }
 
     /// Waits for the timeout of an actor's watch, and returns the timer.
@@ -315,7 +308,7 @@ impl Run {
     fn step(&mut self, id: ActorId, fate: Fate) -> bool {
         (self.steps, self.last) = (self.steps + 1, id);
         self.forced_steps +=
-            u64::from(fate == Fate::Forced && self.rules.edition != Edition::First);
+            u64::from(fate == Fate::Forced);
         if self.steps - self.forced_steps + self.forced_steps / FORCED_STEPS_PER_STEP > STEPS_MAX {
             self.fail(format!("{} does not end: {}", self.actors[id].name, self.position_of(id)));
             return false;

@@ -3,7 +3,6 @@
 use super::Run;
 use super::kinds::{Move, PAUSE};
 use crate::core::explore::call::ActorId;
-use crate::core::explore::edition::Edition;
 use crate::core::explore::story::seconds;
 
 /// A pause for actors that compare times themselves.
@@ -15,7 +14,6 @@ pub struct Rules {
     /// Longest time that a call takes without a fault.
     pub latency_ms: u64,
     pub pause_ms_max: Option<u64>,
-    pub edition: Edition,
 }
 
 impl Rules {
@@ -43,8 +41,7 @@ impl Run {
 
     /// Returns the timers that can fire before the calls of the ready actors are answered.
     pub(super) fn early_wakes(&self, ready: &[ActorId]) -> Vec<Move> {
-        let keeps_turn = ready.contains(&self.last) && self.keeps_turn();
-        if self.rules.edition == Edition::First || keeps_turn {
+        if ready.contains(&self.last) && self.keeps_turn() {
             return Vec::new();
         }
         let since_ms = ready.iter().map(|id| self.actors[*id].ready_ms).min().unwrap_or(0);
@@ -53,20 +50,13 @@ impl Run {
             self.living().filter(|id| self.ready_call(*id).is_none() && !self.is_parked(*id));
         let timers = sleepers.filter_map(|id| Some((Some(id), self.wake_ms(id)?)));
         let deadline = self.stores.next_deadline();
-        let last_moment = deadline.and_then(|at_ms| self.last_moment_before(at_ms));
+        let last_moment = deadline.map(last_moment_before);
         let timers =
             timers.chain(deadline.into_iter().chain(last_moment).map(|at_ms| (None, at_ms)));
         timers
             .filter(|(_, at_ms)| period.contains(at_ms))
             .map(|(id, at_ms)| Move::Wake(id, at_ms))
             .collect()
-    }
-
-    /// Returns the last time at which an entry with this deadline exists.
-    ///
-    /// Code that rounds the remaining time to live gets 0 there, which means for ever.
-    fn last_moment_before(&self, deadline_ms: u64) -> Option<u64> {
-        (self.rules.edition >= Edition::Third).then(|| deadline_ms.saturating_sub(1))
     }
 
     pub(super) fn slow_down(&mut self, until_ms: u64) {
@@ -89,11 +79,11 @@ impl Run {
             for lock in held {
                 deadlines.push(now_ms + locks[lock].life_ms);
                 // The holder still has its lock after this pause, which only a clock can notice.
-                let last_moment = self.last_moment_before(now_ms + locks[lock].ttl_ms);
-                ends.extend(last_moment.filter(|_| is_timed));
+                let last_moment = last_moment_before(now_ms + locks[lock].ttl_ms);
+                ends.extend(is_timed.then_some(last_moment));
             }
         }
-        ends.extend(deadlines.iter().filter_map(|at_ms| self.last_moment_before(*at_ms)));
+        ends.extend(deadlines.iter().copied().map(last_moment_before));
         ends.extend(deadlines);
         let longest_ms = self.rules.pause_ms_max;
         ends.extend(is_timed.then_some(now_ms + longest_ms.unwrap_or(LONG_PAUSE_MS)));
@@ -126,4 +116,11 @@ impl Run {
             None => self.advance_to(until_ms),
         }
     }
+}
+
+/// Returns the last time at which an entry with this deadline exists.
+///
+/// Code that rounds the remaining time to live gets 0 there, which means for ever.
+const fn last_moment_before(deadline_ms: u64) -> u64 {
+    deadline_ms.saturating_sub(1)
 }

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use super::{Explorer, milliseconds};
 use crate::adapters::sql::schema::{KeyLimit, TableNames};
 use crate::core::explore::{
-    Call, Edition, KEYSPACE, Operation as Ask, Reply, Run, StoreId, StoreModel,
+    Call, KEYSPACE, Operation as Ask, Reply, Run, StoreId, StoreModel,
 };
 use crate::core::kv::{
     Action, Command, KeyRef, PageQuery, QualifiedKey, SessionStamp, StateMachine, Write,
@@ -66,10 +66,10 @@ impl ExploredStore {
     /// Fails if the real table has no room for a key.
     fn check_length(&self, key: &Key) -> Result<()> {
         match &self.plain_table {
-            Some(names) if self.explorer.with_run(|run| run.rules.edition >= Edition::Third) => {
+            Some(names) => {
                 KeyLimit::OF_PLAIN_TABLE.check(key.as_str(), names)
             }
-            _ => Ok(()),
+            None => Ok(()),
         }
     }
 
@@ -169,9 +169,7 @@ impl Store for ExploredStore {
     }
 
     fn can_increment(&self) -> bool {
-        // A replay string of 0.1.1 counts the read and the write of an increment.
         matches!(self.info.backend, Backend::Memory | Backend::KvRaft)
-            && self.explorer.with_run(|run| run.rules.edition != Edition::First)
     }
 
     async fn entry(&self, key: &Key) -> Result<Option<Entry>> {

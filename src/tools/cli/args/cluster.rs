@@ -187,7 +187,7 @@ pub struct RepairClockArgs {
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
     /// The data folder of the remaining member, as in raft.data_dir
-    #[arg(long = "folder", alias = "data-dir", value_name = "DIR", allow_hyphen_values = true, value_hint = ValueHint::DirPath)]
+    #[arg(long = "folder", value_name = "DIR", allow_hyphen_values = true, value_hint = ValueHint::DirPath)]
     pub data_dir: PathBuf,
     /// Confirm that a majority of the members is lost permanently
     #[arg(long)]

@@ -68,8 +68,7 @@ impl Cli {
 
     fn parse_words(words: Vec<OsString>) -> Result<Self, clap::Error> {
         let definition = environment::without_empty_variables(help::with_groups(Self::command()));
-        let passes_folder = words::passes_folder_to_script(&definition, &words);
-        let words = words::in_clap_order(&definition, words);
+        let words = words::in_clap_order(&definition, words)?;
         let parsed = match Self::parse_with(&definition, &words) {
             // Allow values such as `-5` only on a retry, or a mistyped option would become the value.
             Err(error) if usage::may_be_caused_by_dashed_value(&error) => {
@@ -77,12 +76,7 @@ impl Cli {
             }
             parsed => parsed,
         };
-        let mut cli = parsed.map_err(|error| usage::explain(error, &definition, &words))?;
-        if let Command::Run(run) = &mut cli.command {
-            run.config.is_after_script = words::has_config_after_script(&definition, &words);
-            run.passes_folder_to_script = passes_folder;
-        }
-        Ok(cli)
+        parsed.map_err(|error| usage::explain(error, &definition, &words))
     }
 
     /// Parses the arguments with a clap definition. Ignores overridden environment variables.
@@ -225,12 +219,6 @@ pub struct ConfigArgs {
 
     #[command(flatten)]
     pub folder: FolderArgs,
-
-    /// True for `plimsoll run SCRIPT --config PATH`.
-    ///
-    /// The user may have meant the option for the script, so errors get a hint.
-    #[arg(skip)]
-    pub is_after_script: bool,
 
     #[command(flatten)]
     pub actor: ActorArgs,

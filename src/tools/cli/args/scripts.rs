@@ -33,15 +33,10 @@ pub struct RunArgs {
     #[arg(value_hint = ValueHint::FilePath)]
     pub script: PathBuf,
 
-    /// Arguments of the script, which reads them from `arg` or `...`. Options of plimsoll directly after the
-    /// script, such as --config, do not reach the script unless -- stands before them. The exception
-    /// is --folder, which plimsoll reads only before the script
+    /// Arguments of the script, which reads them from `arg` or `...`. To pass on a word that is also
+    /// an option of run, such as --config, write -- before it
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub arguments: Vec<OsString>,
-
-    /// True for `plimsoll run SCRIPT --folder DIR`. The user may have meant the option for `run`.
-    #[arg(skip)]
-    pub passes_folder_to_script: bool,
 }
 
 /// Arguments of `plimsoll repl`.

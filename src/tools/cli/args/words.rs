@@ -2,25 +2,34 @@
 //!
 //! - Options may stand before the command: `plimsoll --json get app:cache k`. The command is moved to the
 //!   front.
-//! - All words after the script of `run` belong to the script, so `--` is inserted before them. There is one
-//!   exception, which keeps old command lines working: options that directly follow the script belong to
-//!   `run`, if `run` can use them. `--folder` does not, because older scripts may have an option of that name.
+//! - All words after the script of `run` belong to the script, so `--` is inserted before them. An option of
+//!   `run` among them is an error, because `run s.lua --sandbox` must not run the script without a sandbox.
 
 use std::ffi::{OsStr, OsString};
 
-use clap::{Arg, ArgAction, Command};
+use clap::error::ErrorKind;
+use clap::{Arg, Command};
 
 /// Reorders command-line arguments for clap: the subcommand first, and `--` before the arguments of
 /// a script.
-pub(super) fn in_clap_order(cli: &Command, words: Vec<OsString>) -> Vec<OsString> {
+pub(super) fn in_clap_order(
+    cli: &Command,
+    words: Vec<OsString>,
+) -> Result<Vec<OsString>, clap::Error> {
     let mut words = with_command_first(cli, words);
-    // The words after the script of `run` belong to the script. After `--`, clap leaves them unchanged.
-    if let Some(ScriptPosition { arguments_start, .. }) = ScriptPosition::find(cli, &words)
-        && words.get(arguments_start).is_some_and(|word| word != "--")
-    {
-        words.insert(arguments_start, "--".into());
+    let run = cli.find_subcommand("run").expect("the command exists");
+    let Some(script) = script_position(run, &words) else { return Ok(words) };
+
+    let arguments = words[script + 1..].iter().take_while(|word| *word != "--");
+    if let Some(name) = arguments.filter_map(|word| option_of(run, word)).find_map(Arg::get_long) {
+        let message = format!("put --{name} before the script, or after -- to pass it to the script\n");
+        return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
     }
-    words
+    // After `--`, clap leaves the words unchanged.
+    if words.get(script + 1).is_some_and(|word| word != "--") {
+        words.insert(script + 1, "--".into());
+    }
+    Ok(words)
 }
 
 /// Turns `plimsoll --json get` into `plimsoll get --json`, because clap expects the command first.
@@ -29,22 +38,6 @@ fn with_command_first(cli: &Command, mut words: Vec<OsString>) -> Vec<OsString> 
         words[1..=command].rotate_right(1);
     }
     words
-}
-
-/// Returns true if the script gets a `--folder` that stands where `run` reads its other options.
-///
-/// It takes the words as the user has typed them, because an inserted `--` would look like the user's own.
-pub(super) fn passes_folder_to_script(cli: &Command, typed: &[OsString]) -> bool {
-    let words = with_command_first(cli, typed.to_vec());
-    ScriptPosition::find(cli, &words).is_some_and(|script| script.gets_folder)
-}
-
-/// Returns true if `--config` follows the script, as in `plimsoll run s.lua --config c`.
-pub(super) fn has_config_after_script(cli: &Command, words: &[OsString]) -> bool {
-    ScriptPosition::find(cli, words).is_some_and(|script| {
-        let mut options = words[script.position + 1..script.arguments_start].iter();
-        options.any(|word| long_option_name(word).is_some_and(|name| name == "config"))
-    })
 }
 
 /// Returns the index of the subcommand among the arguments. Returns None if the subcommand is
@@ -59,66 +52,17 @@ fn command_position(cli: &Command, words: &[OsString]) -> Option<usize> {
     cli.find_subcommand(words.get(position)?).map(|_| position)
 }
 
-/// Indexes of the script and of its arguments in the command line of `plimsoll run`.
-struct ScriptPosition {
-    position: usize,
-    /// Index at which the script's own arguments start.
-    arguments_start: usize,
-    /// True if the options of `run` after the script end at `--folder`.
-    gets_folder: bool,
-}
-
-impl ScriptPosition {
-    /// Finds the script. Returns None if the words contain no script, or if `--` already stands before it.
-    fn find(cli: &Command, words: &[OsString]) -> Option<Self> {
-        let run = cli.find_subcommand(words.get(1)?).filter(|command| command.get_name() == RUN)?;
-        // The script is the first word after `plimsoll run` that belongs to no option.
-        let mut position = 2;
-        let mut options = Vec::new();
-        while long_option_name(words.get(position)?).is_some() {
-            let option = option_of(run, &words[position])?;
-            options.push(option);
-            position += word_count(option, words, position)?;
-        }
-        if words[position] == "--" {
-            return None;
-        }
-        let mut script = Self { position, arguments_start: position + 1, gets_folder: false };
-        script.skip_run_options(run, words, &options);
-        Some(script)
+/// Returns the index of the script of `run`. Returns None if there is none, or if `--` already stands before it.
+fn script_position(run: &Command, words: &[OsString]) -> Option<usize> {
+    if words.get(1)? != run.get_name() {
+        return None;
     }
-
-    /// Skips the options directly after the script that `run` can use itself.
-    fn skip_run_options(&mut self, run: &Command, words: &[OsString], before_script: &[&Arg]) {
-        let mut options = before_script.to_vec();
-        let mut next = self.arguments_start;
-        while let Some(option) = words.get(next).and_then(|word| option_of(run, word)) {
-            let Some(count) = word_count(option, words, next) else { break };
-            let is_value_an_option = count > 1 && long_option_name(&words[next + 1]).is_some();
-            let is_duplicate = !is_repeatable(option) && before_script.contains(&option);
-            if is_value_an_option || is_duplicate {
-                break;
-            }
-            // Scripts of 0.1.1, which had no such option, may rely on getting this word.
-            if option.get_long() == Some("folder") {
-                self.gets_folder = true;
-                break;
-            }
-            options.push(option);
-            next += count;
-            // An option such as `--time` counts only once the required `--sandbox` has appeared.
-            let after_script = &options[before_script.len()..];
-            if after_script.iter().all(|option| is_requirement_met(option, &options)) {
-                self.arguments_start = next;
-            }
-        }
+    // The script is the first word after `plimsoll run` that belongs to no option.
+    let mut position = 2;
+    while long_option_name(words.get(position)?).is_some() {
+        position += word_count(option_of(run, &words[position])?, words, position)?;
     }
-}
-
-/// Returns true if `options` contains the option that `option` requires, or if it requires none.
-fn is_requirement_met(option: &Arg, options: &[&Arg]) -> bool {
-    let rule = REQUIRED_OPTIONS.iter().find(|(name, _)| option.get_long() == Some(name));
-    rule.is_none_or(|(_, required)| options.iter().any(|given| given.get_long() == Some(required)))
+    (words[position] != "--").then_some(position)
 }
 
 /// Returns `name` for the argument `--name` or `--name=value`, and None for any other argument.
@@ -143,21 +87,6 @@ fn word_count(option: &Arg, words: &[OsString], position: usize) -> Option<usize
     is_value.then_some(2)
 }
 
-fn is_repeatable(option: &Arg) -> bool {
-    matches!(option.get_action(), ArgAction::Append)
-}
-
-const RUN: &str = "run";
-
-/// Options of `run` that mean nothing without another option, each with that one.
-const REQUIRED_OPTIONS: [(&str, &str); 5] = [
-    ("memory", "sandbox"),
-    ("time", "sandbox"),
-    ("actor-group", "actor"),
-    ("actor-meta", "actor"),
-    ("skip-foreign-kinds", "config"),
-];
-
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory as _;
@@ -167,7 +96,7 @@ mod tests {
 
     fn reorder(line: &str) -> String {
         let words = line.split(' ').map(OsString::from).collect();
-        let words = in_clap_order(&Cli::command(), words);
+        let words = in_clap_order(&Cli::command(), words).unwrap();
         words.join(OsStr::new(" ")).into_string().unwrap()
     }
 
@@ -176,19 +105,8 @@ mod tests {
         // Each line is the expected result. The input is the same line without the `--`.
         for expected in [
             "plimsoll run s.lua -- --help",
-            "plimsoll run s.lua -- -h --config c",
-            "plimsoll run s.lua -- a --config c",
-            "plimsoll run s.lua -- --unknown --config c",
-            // `run` can't use these options: no value, no `--sandbox`, or given twice.
-            "plimsoll run s.lua -- --config",
-            "plimsoll run s.lua -- --folder f",
-            "plimsoll run s.lua -- --time 5",
-            "plimsoll run --config c s.lua -- --config d",
-            // `run` keeps its own options if they directly follow the script.
-            "plimsoll run s.lua --config c -- a --actor b",
-            "plimsoll run s.lua --config=c -- --help",
-            "plimsoll run s.lua --time 5s --sandbox -- --version",
-            "plimsoll run --actor ann s.lua --actor-group a --actor-group b -- c",
+            "plimsoll run s.lua -- -h a",
+            "plimsoll run --config c s.lua -- --unknown a",
         ] {
             assert_eq!(reorder(&expected.replace(" -- ", " ")), expected);
         }
@@ -197,7 +115,6 @@ mod tests {
             "plimsoll run --help",
             "plimsoll run --help s.lua",
             "plimsoll run s.lua",
-            "plimsoll run s.lua --config c",
             "plimsoll run s.lua -- --config c",
             "plimsoll run -- s.lua --config c",
             "plimsoll get s.lua --config c",
