@@ -160,7 +160,7 @@ impl Recorder {
             called_at,
             returned_at: None,
             outcome,
-            label: Some(LogPosition {
+            log_position: Some(LogPosition {
                 index: self.index,
                 log_time: self.machine.log_time(),
                 epoch: 1,

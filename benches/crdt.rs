@@ -133,7 +133,8 @@ fn entries_of(source: &Replica) -> Vec<(Arc<str>, Bytes)> {
         .flat_map(|answer| {
             let envelope = Envelope::decode(answer).expect("it was encoded");
             let Body::Answer(answer) = envelope.body else { unreachable!("it is an answer") };
-            let ExchangeResponse { reply: ExchangeData::Entries { entries, .. }, .. } = *answer
+            let ExchangeResponse { requested_data: ExchangeData::Entries { entries, .. }, .. } =
+                *answer
             else {
                 unreachable!("nothing was dropped, so nothing is walked")
             };
@@ -154,9 +155,9 @@ fn replica(member: u64) -> Replica {
 fn alone(member: u64) -> Replica {
     let start = StartOptions {
         member: MemberId(member),
-        number: 1,
+        restart_counter: 1,
         members: MemberList { epoch: 1, members: BTreeSet::from([MemberId(member)]) },
-        reserved: UnixMillis(1),
+        saved_timestamp_limit: UnixMillis(1),
         is_durable: false,
         options: Options { tombstones_max: usize::MAX, ..Options::default() },
     };

@@ -35,9 +35,9 @@ fn engine(keys: &[QualifiedKey], value: &Encoded) {
     let me = MemberId(1);
     let start = StartOptions {
         member: me,
-        number: 1,
+        restart_counter: 1,
         members: MemberList { epoch: 1, members: [me].into() },
-        reserved: UnixMillis(0),
+        saved_timestamp_limit: UnixMillis(0),
         is_durable: false,
         options: Options::default(),
     };

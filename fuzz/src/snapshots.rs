@@ -8,7 +8,7 @@ use plimsoll::clock::UnixMillis;
 use plimsoll::entry::{Condition, Key, Ttl, Version};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{
-    Action, Command, QualifiedKey, Reply, SessionId, SessionStamp, StateMachine, Write,
+    Action, Command, CommandResult, QualifiedKey, SessionId, SessionStamp, StateMachine, Write,
 };
 use plimsoll::mutant;
 use plimsoll::value::Encoded;
@@ -77,7 +77,7 @@ impl Growth {
         self.index += 1;
         let command = Command { session: self.stamp(input), action };
         let outcome = self.machine.apply(self.index, UnixMillis(self.now), &command);
-        if let Reply::SessionOpened(session) = outcome.reply {
+        if let CommandResult::SessionOpened(session) = outcome.reply {
             self.sessions.push(session);
         }
     }
@@ -86,7 +86,7 @@ impl Growth {
         let choice = input.byte();
         let session = *self.sessions.get(usize::from(choice % 4))?;
         let low = u64::from(choice / 4 % 4);
-        Some(SessionStamp { session, seq: low + u64::from(choice / 16), low })
+        Some(SessionStamp { session, seq: low + u64::from(choice / 16), min_retry_seq: low })
     }
 
     fn write(&self, input: &mut Input<'_>) -> Write {

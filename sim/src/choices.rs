@@ -158,22 +158,17 @@ pub struct Schedule {
     /// Settings of the simulated run.
     pub plan: Plan,
     /// Injected faults, keyed by the message, operation or time slot that each fault hit.
-    pub deviations: BTreeMap<Subject, Fault>,
+    pub faults: BTreeMap<Subject, Fault>,
 }
 
 impl Schedule {
     const fn new(plan: Plan, faults: BTreeMap<Subject, Fault>) -> Self {
-        Self { plan, deviations: faults }
-    }
-
-    /// Returns the faults that were injected in the recorded run.
-    pub(crate) const fn faults(&self) -> &BTreeMap<Subject, Fault> {
-        &self.deviations
+        Self { plan, faults }
     }
 
     /// Returns the number of faults, without the omitted operations.
     pub(crate) fn fault_count(&self) -> usize {
-        self.deviations.keys().filter(|it| !matches!(it, Subject::Operation { .. })).count()
+        self.faults.keys().filter(|it| !matches!(it, Subject::Operation { .. })).count()
     }
 
     /// Adds a line such as `message n0>n2 17: drop`, or `operation 2 1-40: drop` for several events.
@@ -182,17 +177,17 @@ impl Schedule {
         let (subject, fault) = line.split_once(": ").ok_or_else(invalid)?;
         let fault = fault.parse()?;
         let Some((first, last)) = subject.split_once('-') else {
-            self.deviations.insert(subject.parse()?, fault);
+            self.faults.insert(subject.parse()?, fault);
             return Ok(());
         };
         let Subject::Operation { client, n: first } = first.parse()? else { return Err(invalid()) };
         let last: u32 = last.parse().ok().filter(|last| *last >= first).ok_or_else(invalid)?;
-        if self.deviations.len().saturating_add((last - first) as usize) >= DEVIATIONS_MAX {
+        if self.faults.len().saturating_add((last - first) as usize) >= DEVIATIONS_MAX {
             return Err(format!(
                 "{line:?}: a schedule can omit at most {DEVIATIONS_MAX} operations"
             ));
         }
-        self.deviations.extend((first..=last).map(|n| (Subject::Operation { client, n }, fault)));
+        self.faults.extend((first..=last).map(|n| (Subject::Operation { client, n }, fault)));
         Ok(())
     }
 }
@@ -201,7 +196,7 @@ impl fmt::Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{FILE_HEADER}")?;
         write!(f, "{}", self.plan)?;
-        let all: Vec<_> = self.faults().iter().collect();
+        let all: Vec<_> = self.faults.iter().collect();
         let ranges = all.chunk_by(|(a, a_fault), (b, b_fault)| {
             matches!(a, Subject::Operation { .. }) && a.id() + 1 == b.id() && a_fault == b_fault
         });
@@ -303,7 +298,7 @@ impl Choices {
     pub fn replay(schedule: &Schedule) -> Self {
         Self {
             seed: schedule.plan.fault_free_seed(),
-            fault_mode: FaultMode::Replay { remaining: schedule.faults().clone() },
+            fault_mode: FaultMode::Replay { remaining: schedule.faults.clone() },
             faults: BTreeMap::new(),
             skipped: 0,
             now_us: 0,
@@ -487,8 +482,8 @@ mod tests {
     fn recorded_fault_is_replayed_and_unused_ones_are_counted() {
         // The schedule records five faults, including a crash in time slot 30.
         let schedule = sample_schedule();
-        assert_eq!(schedule.faults().len(), 5);
-        let recorded_crash = schedule.faults()[&time_slot(30)];
+        assert_eq!(schedule.faults.len(), 5);
+        let recorded_crash = schedule.faults[&time_slot(30)];
         let mut choices = Choices::replay(&schedule);
         let never_draw = |_: &mut Rng| panic!("a replay draws no random faults");
 

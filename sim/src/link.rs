@@ -52,7 +52,7 @@ impl FromStr for Link {
         let mut plan = scenario.plan(seed, nodes);
         plan.duration_ms = number("seconds", 1, 60)?.map_or(plan.duration_ms, |it| it * 1_000);
 
-        let mut schedule = Schedule { plan, deviations: Default::default() };
+        let mut schedule = Schedule { plan, faults: Default::default() };
         all("fault").try_for_each(|line| schedule.add_line(&line))?;
         let random = all("random").next().map(|_| Job::Seed { scenario, seed, nodes });
         Ok(Self { schedule, random, bug: all("bug").next() })
@@ -66,9 +66,9 @@ impl Link {
         if let Some(job) = &self.random {
             let drawn = runner::with_world(job, bug, |world| {
                 let _ = world.run_until(schedule.plan.duration_ms * 1_000);
-                world.schedule().deviations
+                world.schedule().faults
             });
-            schedule.deviations = drawn.into_iter().chain(schedule.deviations).collect();
+            schedule.faults = drawn.into_iter().chain(schedule.faults).collect();
         }
         schedule
     }

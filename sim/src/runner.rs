@@ -80,7 +80,7 @@ impl Job {
 #[derive(Clone, Debug, Default)]
 pub struct RunOptions {
     /// Filter for the events to print; None prints nothing.
-    pub printed: Option<Filter>,
+    pub trace_filter: Option<Filter>,
     /// Name of a mutant to enable: a deliberate bug in Plimsoll, which the simulator should find.
     pub mutant: Option<String>,
     /// True to run the simulation twice, and to report a violation if the two runs differ.
@@ -88,22 +88,9 @@ pub struct RunOptions {
 }
 
 impl RunOptions {
-    /// Returns the filter for the events to print, or None if the run prints nothing.
-    const fn trace_filter(&self) -> Option<Filter> {
-        self.printed
-    }
-
-    fn deliberate_bug(&self) -> Option<&str> {
-        self.mutant.as_deref()
-    }
-
-    const fn checks_determinism(&self) -> bool {
-        self.is_repeated
-    }
-
     /// Returns the same options for a run that prints no events.
     fn without_trace(&self) -> Self {
-        Self { printed: None, ..self.clone() }
+        Self { trace_filter: None, ..self.clone() }
     }
 }
 
@@ -252,7 +239,7 @@ pub fn run_with(
     prepare: impl Fn(&mut World) + Sync,
 ) -> Report {
     let first = run_once(job, options, &new_workload, &prepare);
-    if !options.checks_determinism() || first.result.is_err() {
+    if !options.is_repeated || first.result.is_err() {
         return first;
     }
 
@@ -266,9 +253,9 @@ pub fn run_with(
 /// If the script ends early at a message that was never sent, also returns a sentence about it.
 #[must_use]
 pub fn run_script(script: &Script, options: &RunOptions) -> (Report, Option<String>) {
-    in_new_thread(options.deliberate_bug(), || {
+    in_new_thread(options.mutant.as_deref(), || {
         let started_at = (!IS_WEBASSEMBLY).then(Instant::now);
-        let mut world = world_of_script(script, options.trace_filter());
+        let mut world = world_of_script(script, options.trace_filter);
         let mut player = Player::default();
         let result = world.catch_panic(|world| player.play(script, world));
         (report_end_of_run(&world, result, started_at), player.early_end)
@@ -304,7 +291,7 @@ fn run_once(
 ) -> Report {
     // Each run gets a new thread, so that it inherits no thread-local state from an earlier run.
     let simulate = || run_on_this_thread(job, options, new_workload, prepare);
-    in_new_thread(options.deliberate_bug(), simulate)
+    in_new_thread(options.mutant.as_deref(), simulate)
 }
 
 /// Calls `simulate` in a new thread, with a deliberate bug enabled if one is given.
@@ -347,7 +334,7 @@ fn run_on_this_thread(
     prepare: &impl Fn(&mut World),
 ) -> Report {
     let started_at = (!IS_WEBASSEMBLY).then(Instant::now);
-    let (mut world, lowered_text) = new_world(job, options.trace_filter(), new_workload);
+    let (mut world, lowered_text) = new_world(job, options.trace_filter, new_workload);
     prepare(&mut world);
     let result = world.run().map_err(|violation| violation.with_details(&lowered_text));
     let mut report = report_end_of_run(&world, result, started_at);

@@ -80,7 +80,7 @@ fn long_search_of_each_scenario_is_replayed_by_its_schedule() {
 
 fn assert_replays(schedule: &Schedule, summary: Summary, hash: u64) {
     let (name, text) = (&schedule.plan.scenario, schedule.to_string());
-    assert!(!schedule.deviations.is_empty(), "{name} has no faults");
+    assert!(!schedule.faults.is_empty(), "{name} has no faults");
     let replayed = run(&Job::Schedule(Box::new(text.parse().unwrap())), &RunOptions::default());
     assert_eq!(replayed.result, Ok(summary), "{name}");
     assert_eq!((replayed.hash, replayed.skipped), (hash, 0), "{name}");

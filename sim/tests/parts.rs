@@ -15,7 +15,7 @@ fn whole_run(scenario: Scenario, seed: u64) -> Job {
 
 fn one_second(scenario: Scenario, seed: u64) -> Job {
     let plan = Plan { duration_ms: 1_000, ..scenario.plan(seed, Some(3)) };
-    Job::Schedule(Box::new(Schedule { plan, deviations: Default::default() }))
+    Job::Schedule(Box::new(Schedule { plan, faults: Default::default() }))
 }
 
 fn run_seed(job: fn(Scenario, u64) -> Job, name: &str, seed: u64) -> Report {

@@ -30,9 +30,9 @@ fn at(ms: u64) -> Now {
 fn start(member: u64, members: u64, number: u64) -> StartOptions {
     StartOptions {
         member: MemberId(member),
-        number,
+        restart_counter: number,
         members: list(0, &(1..=members).collect::<Vec<_>>()),
-        reserved: UnixMillis(0),
+        saved_timestamp_limit: UnixMillis(0),
         is_durable: false,
         options: Options::default(),
     }
@@ -266,7 +266,7 @@ fn large_difference_is_sent_in_chunks_ordered_by_key() {
         let mut keys = Vec::new();
         for message in &messages {
             let Body::Answer(answer) = &message.body else { continue };
-            let ExchangeData::Entries { entries, .. } = &answer.reply else {
+            let ExchangeData::Entries { entries, .. } = &answer.requested_data else {
                 panic!("there is no walk")
             };
             keys.extend(entries.iter().map(Entry::key));
@@ -307,7 +307,7 @@ fn write_during_a_sync_does_not_hide_dropped_entries() {
     let mut is_written = false;
     while let Some(ask) = next {
         let Body::Ask(step) = &ask.body else { panic!("{ask:?}") };
-        if matches!(step.question, ExchangeQuery::Nodes(_)) && !is_written {
+        if matches!(step.query, ExchangeQuery::Nodes(_)) && !is_written {
             one.put(&key(60), value("anew"), None, NOW).unwrap();
             is_written = true;
         }
@@ -343,7 +343,7 @@ fn set_back() -> (Replica, Replica) {
 
 fn has_nodes(envelope: &Envelope, is_it: impl Fn(&TrieNode) -> bool) -> bool {
     let Body::Answer(answer) = &envelope.body else { return false };
-    let ExchangeData::Nodes(nodes) = &answer.reply else { return false };
+    let ExchangeData::Nodes(nodes) = &answer.requested_data else { return false };
     nodes.iter().any(|(_, node)| is_it(node))
 }
 
@@ -393,12 +393,12 @@ fn durable_replica_sends_and_returns_only_durable_writes() {
     assert_eq!(one.poll_push(), None);
     one.handle_durable(number);
     assert_eq!(shown(&one, "a", NOW), Some(1.into()));
-    assert_eq!(one.poll_push().unwrap()[0].entry.write_id(), written.dot);
+    assert_eq!(one.poll_push().unwrap()[0].entry.write_id(), written.write_id);
     assert_eq!(one.poll_push(), None);
     assert_eq!(one.poll_record().unwrap().0, number + 1);
     assert_eq!(one.poll_record(), None, "nothing changed");
     one.handle_durable(number + 1);
-    assert_eq!(one.poll_push().unwrap()[0].entry.write_id(), second.dot);
+    assert_eq!(one.poll_push().unwrap()[0].entry.write_id(), second.write_id);
 }
 
 #[test]
@@ -490,7 +490,7 @@ fn new_write_is_later_than_every_received_entry() {
     let ask = other.start_exchange(MemberId(1), NOW);
     let mut answer = one.handle(ask, NOW).reply.unwrap();
     let Body::Answer(told) = &mut answer.body else { panic!("an answer") };
-    told.time.wall = UnixMillis(1);
+    told.server_clock_time.wall = UnixMillis(1);
     other.handle(answer, NOW);
     assert_eq!(shown(&other, "a", NOW), Some(1.into()));
     other.put(&key("a"), value(2), None, NOW).unwrap();
@@ -654,7 +654,7 @@ fn durable_replica_restarts_with_a_later_member_list() {
     one.set_list(list(1, &[1, 3]), NOW);
     let digest = one.digest(MemberId(3), NOW).unwrap();
     let Body::Digest(image) = digest.body else { panic!("it is one") };
-    assert!(!image.is_whole, "the digest also uses the new member list");
+    assert!(!image.has_exchanged_with_all, "the digest also uses the new member list");
     let resumed = Replica::resume(durable(list(1, &[1, 3]), 2), kept.clone());
     assert_eq!(resumed.status(), one.status());
     assert_eq!(resumed.members_to_ask().collect::<Vec<_>>(), [MemberId(3)]);

@@ -50,7 +50,7 @@ fn sequential(calls: impl IntoIterator<Item = (Request, CallResult)>) -> History
         called_at: 2 * id,
         returned_at: Some(2 * id + 1),
         outcome,
-        label: None,
+        log_position: None,
     };
     History { calls: (0..).zip(calls).map(call).collect(), ..History::default() }
 }

@@ -62,7 +62,9 @@ fn history_file_round_trips_unchanged() {
         }
         let label = LogPosition { index: 9, log_time: UnixMillis(8), epoch: u64::MAX };
         let command = CommandId { session: (u64::MAX, 3), seq: 4 };
-        history.upkeep.push(Maintenance { label, work: MaintenanceKind::Execute(command) });
+        history
+            .maintenance
+            .push(Maintenance { log_position: label, work: MaintenanceKind::Execute(command) });
         let text = written(&history);
         let back = read(text.as_bytes()).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         assert_eq!(back, history, "seed {seed}");

@@ -240,7 +240,7 @@ impl Script {
         let parts: Vec<_> = text.split('/').collect();
         let [name, seq, low] = parts[..] else { return Err("not SESSION/SEQ/LOW".into()) };
         let session = *self.sessions.get(name).ok_or("no session of that name was opened")?;
-        Ok(Some(SessionStamp { session, seq: seq.parse()?, low: low.parse()? }))
+        Ok(Some(SessionStamp { session, seq: seq.parse()?, min_retry_seq: low.parse()? }))
     }
 }
 

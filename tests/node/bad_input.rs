@@ -202,7 +202,7 @@ async fn clock_wrong_by_an_hour_expires_no_entry_early() {
             (status.raft.role == RaftRole::Leader).then_some(status)
         })
         .await;
-        assert!(status.raft.clock_unresolved, "{off_ms}: it is said");
+        assert!(status.raft.was_elected_while_clocks_disagreed, "{off_ms}: it is said");
         let began = std::time::Instant::now();
         nodes.handle(good).request(put_for("short", 1.0), PATIENCE).await.unwrap();
         let machine = nodes.handle(2).read(PATIENCE).await.unwrap();

@@ -135,7 +135,7 @@ async fn write_of_a_client_reaches_every_node() {
 async fn disputes(cluster: &Cluster, place: usize, others: usize) -> bool {
     eventually(&format!("{place} disputes with {others}"), async || {
         let figures = cluster.nodes.handle(place).crdt().status().await?;
-        let [dispute] = &figures.disputes[..] else { return None };
+        let [dispute] = &figures.durability_conflicts[..] else { return None };
         (dispute.others.len() == others).then_some(dispute.is_refused)
     })
     .await
@@ -213,7 +213,7 @@ async fn minority_value_of_durable_is_rejected_by_its_node() {
         for place in 0..says.len() {
             eventually("nothing is disputed", async || {
                 let figures = cluster.nodes.handle(place).crdt().status().await?;
-                figures.disputes.is_empty().then_some(())
+                figures.durability_conflicts.is_empty().then_some(())
             })
             .await;
         }
@@ -278,7 +278,7 @@ async fn joining_node_does_not_change_durable_while_a_member_is_down() {
     cluster.nodes.stop(2).await;
     eventually("it is missed", async || {
         let figures = cluster.nodes.handle(0).crdt().status().await?;
-        figures.sights.iter().any(|sight| !sight.is_up).then_some(())
+        figures.peers.iter().any(|sight| !sight.is_up).then_some(())
     })
     .await;
     for _ in 0..2 {

@@ -58,7 +58,7 @@ async fn status_answers_while_writes_fill_the_queue_of_a_hung_disk() {
     }
     wait_for_stall(node.handle(), true).await;
     let status = timeout(STALL, node.handle().status()).await.unwrap().unwrap();
-    assert_eq!(status.crdt.unwrap().spaces.len(), 2);
+    assert_eq!(status.crdt.unwrap().replicas.len(), 2);
     assert!(writes.try_join_next().is_none(), "the writes still wait");
 
     // The Raft log has a disk of its own here.

@@ -88,7 +88,7 @@ async fn observer_learns_of_a_write_before_readers_see_it() {
     let folder = tempfile::tempdir().unwrap();
     let observer = Arc::new(ReadingObserver::default());
     let options = NodeOptions {
-        probe: Some(Arc::clone(&observer) as _),
+        observer: Some(Arc::clone(&observer) as _),
         ..NodeOptions::alone("solo", Arc::new(Wall(0)))
     };
     let node = open(folder.path(), options).await;
@@ -107,7 +107,7 @@ async fn closing_node_rejects_requests_immediately() {
     let folder = tempfile::tempdir().unwrap();
     let disk = Arc::new(SlowDisk::default());
     let options = NodeOptions {
-        probe: Some(Arc::clone(&disk) as _),
+        observer: Some(Arc::clone(&disk) as _),
         ..NodeOptions::alone("solo", Arc::new(Wall(0)))
     };
     let node = Arc::new(open(folder.path(), options).await);

@@ -55,7 +55,7 @@ async fn part_is(nodes: &Nodes, place: usize, part: MemberRole, what: &str) {
     eventually(what, async || {
         let own = nodes.status(place).await?;
         for status in [&own, &leader_status(nodes).await] {
-            status.standings.get(&own.raft.id).filter(|standing| standing.part == part)?;
+            status.member_states.get(&own.raft.id).filter(|standing| standing.role == part)?;
         }
         Some(())
     })
@@ -251,14 +251,14 @@ async fn voters_spread_over_failure_domains_and_keep_their_data() {
     let spread = eventually("there is a voter in each failure domain", async || {
         let status = leader_status(&nodes).await;
         let voters =
-            status.standings.values().filter(|standing| standing.part == MemberRole::Voter);
+            status.member_states.values().filter(|standing| standing.role == MemberRole::Voter);
         let domains: BTreeSet<_> = voters.map(|it| it.failure_domain.clone()).collect();
         let is_spread = domains.len() == 3 && !domains.contains(&None);
         (is_spread && status.raft.outgoing.is_empty()).then_some(status)
     })
     .await;
     assert_eq!((spread.raft.voters.len(), spread.members.len()), (3, 4));
-    let mut standbys = spread.standings.values().filter(|it| it.part == MemberRole::Standby);
+    let mut standbys = spread.member_states.values().filter(|it| it.role == MemberRole::Standby);
     assert_eq!(standbys.next().unwrap().failure_domain.as_deref(), Some("a"));
     // It is at rest.
     tokio::time::sleep(Duration::from_millis(FAILURE_MS) * 2).await;

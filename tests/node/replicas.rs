@@ -72,7 +72,7 @@ async fn single_node_serves_at_once_and_reads_its_own_writes() {
         assert_eq!(read(crdt, space, "a").await, None);
     }
     let figures = crdt.status().await.unwrap();
-    let status = &figures.spaces[&ReplicaKind::Volatile].status;
+    let status = &figures.replicas[&ReplicaKind::Volatile].status;
     assert!(status.has_joined && status.is_whole && status.blocking.is_empty());
     node.close().await;
     let error = crdt.replica(ReplicaKind::Volatile).await.unwrap_err();
@@ -101,7 +101,7 @@ async fn only_durable_writes_survive_a_kill() {
             assert!(*last < Some(written.stamp), "stamps grow over starts");
             *last = Some(written.stamp);
         }
-        let status = crdt.status().await.unwrap().spaces[&ReplicaKind::Durable].status.clone();
+        let status = crdt.status().await.unwrap().replicas[&ReplicaKind::Durable].status.clone();
         assert_eq!(status.author.incarnation.0, 1, "a restart is a pause");
         drop(node);
     }
@@ -126,7 +126,7 @@ async fn replicas_of_three_nodes_converge() {
             let mut digests = Vec::new();
             for place in 0..3 {
                 let figures = nodes.handle(place).crdt().status().await?;
-                digests.push(figures.spaces[&space].digest);
+                digests.push(figures.replicas[&space].digest);
             }
             digests.iter().all(|digest| *digest == digests[0]).then_some(())
         })
@@ -135,12 +135,12 @@ async fn replicas_of_three_nodes_converge() {
     }
     eventually("gossip reports both other nodes alive", async || {
         let figures = nodes.handle(0).crdt().status().await?;
-        (figures.sights.iter().filter(|sight| sight.is_up).count() == 2).then_some(())
+        (figures.peers.iter().filter(|sight| sight.is_up).count() == 2).then_some(())
     })
     .await;
     eventually("all are whole", async || {
         let figures = nodes.handle(0).crdt().status().await?;
-        figures.spaces.values().all(|space| space.status.is_whole).then_some(())
+        figures.replicas.values().all(|space| space.status.is_whole).then_some(())
     })
     .await;
 }
@@ -205,7 +205,7 @@ async fn returning_node_receives_missed_writes_with_or_without_its_disk() {
             put(handle.crdt(), space, "own", "v").await.unwrap();
         }
         let figures = handle.crdt().status().await.unwrap();
-        let incarnation = figures.spaces[&ReplicaKind::Durable].status.author.incarnation.0;
+        let incarnation = figures.replicas[&ReplicaKind::Durable].status.author.incarnation.0;
         assert_eq!(incarnation, if has_disk { 1 } else { 3 });
     }
 }
@@ -275,7 +275,7 @@ async fn removed_member_rejects_reads_and_writes() {
     }
     eventually("no member blocks garbage collection", async || {
         let figures = nodes.handle(leader).crdt().status().await?;
-        figures.spaces.values().all(|space| space.status.blocking.is_empty()).then_some(())
+        figures.replicas.values().all(|space| space.status.blocking.is_empty()).then_some(())
     })
     .await;
 }
@@ -446,7 +446,7 @@ async fn added_node_receives_the_data_and_the_member_list() {
             let mut epochs = std::collections::BTreeSet::new();
             for place in 0..4 {
                 let figures = nodes.handle(place).crdt().status().await?;
-                epochs.insert(figures.spaces[&space].status.epoch);
+                epochs.insert(figures.replicas[&space].status.epoch);
             }
             (epochs.len() == 1).then_some(())
         })
@@ -461,12 +461,12 @@ async fn added_node_receives_the_data_and_the_member_list() {
     })
     .await;
     let figures = nodes.handle(3).crdt().status().await.unwrap();
-    let before = figures.spaces[&ReplicaKind::Durable].status.epoch;
+    let before = figures.replicas[&ReplicaKind::Durable].status.epoch;
     nodes.stop(3).await;
     nodes.nodes[3] = Some(open_in(&nodes.data_dir(3), options).await);
     joined(nodes.handle(3)).await;
     let figures = nodes.handle(3).crdt().status().await.unwrap();
-    assert_eq!(figures.spaces[&ReplicaKind::Durable].status.epoch, before);
+    assert_eq!(figures.replicas[&ReplicaKind::Durable].status.epoch, before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -485,11 +485,17 @@ async fn writes_after_a_pause_wait_for_a_durable_timestamp_range() {
         for write in writes {
             write.await.unwrap().unwrap();
         }
-        let reserved = node.handle().crdt().status().await.unwrap().reserved;
+        let reserved = node.handle().crdt().status().await.unwrap().timestamp_limit;
         tokio::time::sleep(std::time::Duration::from_millis(2_500)).await;
         let figures = node.handle().crdt().status().await.unwrap();
-        assert!(figures.reserved.0 < reserved.0 + 2_500, "a node without writes syncs nothing");
-        assert!(figures.reserved < node.handle().crdt().wall(), "so the next ones have to wait");
+        assert!(
+            figures.timestamp_limit.0 < reserved.0 + 2_500,
+            "a node without writes syncs nothing"
+        );
+        assert!(
+            figures.timestamp_limit < node.handle().crdt().wall(),
+            "so the next ones have to wait"
+        );
         assert_eq!(figures.clock_refusals, 0);
     }
 }
@@ -522,7 +528,8 @@ async fn restart_restores_replicas_from_a_snapshot_and_a_log() {
         assert_eq!(kept, Some(Value::from(large(number).as_str())), "{number}");
     }
     assert_eq!(read(node.handle().crdt(), ReplicaKind::Durable, "last").await, Some("v".into()));
-    let status = node.handle().crdt().status().await.unwrap().spaces[&ReplicaKind::Durable].clone();
+    let status =
+        node.handle().crdt().status().await.unwrap().replicas[&ReplicaKind::Durable].clone();
     assert_eq!(status.status.author.incarnation.0, 1, "it goes on");
     assert!(snapshots().len() <= 2, "older ones are removed: {:?}", snapshots());
 }

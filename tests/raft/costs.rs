@@ -90,7 +90,7 @@ fn increment_that_an_older_leader_has_declined_stays_without_effect() {
     let CommandResult::SessionOpened(session) = opened else { panic!() };
     let add = |cluster: &mut Cluster, seq, condition| {
         let write = put(0, &5.into(), 0, condition);
-        let session = Some(SessionStamp { session, seq, low: 0 });
+        let session = Some(SessionStamp { session, seq, min_retry_seq: 0 });
         execute(cluster, at, Command { session, action: Action::Write { write, make_room: false } })
     };
     // A leader of 0.1.3 logs this in place of the increment.

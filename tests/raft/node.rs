@@ -150,7 +150,7 @@ fn retried_write_with_a_session_stamp_is_applied_once() {
     else {
         panic!("a session is opened")
     };
-    let stamp = SessionStamp { session, seq: 0, low: 0 };
+    let stamp = SessionStamp { session, seq: 0, min_retry_seq: 0 };
     let command = Command { session: Some(stamp), action: put("k", "v") };
     let mut versions = Vec::new();
     for at in [follower, A, B, C] {

@@ -578,7 +578,7 @@ fn repeated_command_gets_the_first_response() {
     };
     // The response shows when a command ran: a session's id is the index of the entry that opened
     // it.
-    let stamp = SessionStamp { session, seq: 0, low: 0 };
+    let stamp = SessionStamp { session, seq: 0, min_retry_seq: 0 };
     let stamped = Command { session: Some(stamp), action: Action::OpenSession };
     let mut replies = Vec::new();
     for at in [N[1], N[2], N[3]] {

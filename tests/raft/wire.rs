@@ -67,7 +67,8 @@ fn samples() -> BTreeMap<&'static str, Vec<u8>> {
         .into_iter()
         .map(|(name, envelope)| (name, envelope.encode().to_vec()))
         .collect();
-    let session = SessionStamp { session: SessionId { epoch: 0xe, index: 3 }, seq: 1, low: 0 };
+    let session =
+        SessionStamp { session: SessionId { epoch: 0xe, index: 3 }, seq: 1, min_retry_seq: 0 };
     let command = Command { session: Some(session), action: Action::OpenSession };
     let log_entry = LogEntry { stamp: UnixMillis(1_000), command };
     samples.insert("entry: data", log_entry.encode().to_vec());

@@ -85,7 +85,7 @@ impl Nodes {
         NodeOptions {
             network: Some(network),
             bootstrap_expect: self.expect,
-            may_found: place < self.expect,
+            may_create_cluster: place < self.expect,
             raft,
             ..NodeOptions::alone(format!("n{place}"), Arc::new(Wall(0)))
         }

@@ -175,9 +175,9 @@ fn start(id: u64, number: u64, now: Now) -> Node {
     for space in [ReplicaKind::Volatile, ReplicaKind::Durable] {
         let start = StartOptions {
             member: MemberId(id),
-            number,
+            restart_counter: number,
             members: list.clone(),
-            reserved: UnixMillis(now.wall.0 + 1_000),
+            saved_timestamp_limit: UnixMillis(now.wall.0 + 1_000),
             is_durable: space == ReplicaKind::Durable,
             options: Options { tombstones_max: 5, ..Options::default() },
         };

@@ -72,8 +72,12 @@ impl Host {
 
         let has_wrong_clock = setup.bounds.wrong_clocks > 0 && index == WRONG_CLOCK_NODE;
         let wall = CORRECT_TIME.after(if has_wrong_clock { WRONG_CLOCK_AHEAD_MS } else { 0 });
-        let identity =
-            Identity { id: raft_id(index), start: 1, cluster: Some(CLUSTER), pledge: None };
+        let identity = Identity {
+            id: raft_id(index),
+            start: 1,
+            cluster: Some(CLUSTER),
+            bootstrap_agreement: None,
+        };
         let mut host = Self::start(identity, durable, Now { monotonic_ms: 0, wall }, setup);
         let mut output = Output::default();
         host.collect(&mut output);

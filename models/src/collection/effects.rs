@@ -10,7 +10,6 @@ use super::types::{
     MemberList, MemberSet, Payload, Replica, Request, SenderState, Stamp, WriteSet,
 };
 
-
 /// Returns the state of the cluster after an event.
 #[must_use]
 pub fn state_after_event(state: &State, event: Event) -> State {
@@ -135,10 +134,10 @@ fn copy_sender_state(state: &State, sender_index: usize) -> SenderState {
         has_joined: sender.has_joined,
         has_exchanged_with_all: has_exchanged_with_all(sender, sender_index),
         // The writes that the sender's data covers. The receiver merges them into its own set.
-        coverage: sender.received_writes(),
+        received_writes: sender.received_writes,
         // The same writes as an acknowledgement, which lets the receiver drop tombstones. The field
         // is separate so that a mutation test can falsify the acknowledgement alone.
-        reported_writes: sender.received_writes(),
+        reported_writes: sender.received_writes,
     }
 }
 

@@ -50,7 +50,6 @@ use events::Event;
 use mutants::{Mutant, Rules};
 use state::State;
 
-
 /// A model of a small cluster whose members garbage-collect the tombstones of deleted keys.
 ///
 /// The model checker visits every state that the cluster can reach, and checks the invariants in each of them.

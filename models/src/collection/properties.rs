@@ -156,7 +156,7 @@ fn is_newest_write_stored(state: &State) -> bool {
     // Skip members that have not joined yet, because they are still catching up.
     let mut joined_replicas = state.replicas.iter().filter(|replica| replica.has_joined);
     joined_replicas.all(|replica| {
-        let newest_received = replica.received_writes().newest();
+        let newest_received = replica.received_writes.newest();
         let is_tombstone = newest_received.is_some_and(|write| state.is_tombstone(write));
         let has_dropped_tombstone = is_tombstone && replica.entry.is_none();
         replica.entry == newest_received || has_dropped_tombstone
@@ -228,7 +228,7 @@ fn simulate_recovery(start: &State) -> Recovery {
     // Check the outcome. The model has a single key, so each replica stores at most one entry.
     let first = cluster.current_replicas().next().expect("a cluster has at least one member");
     let are_all_equal = cluster.current_replicas().all(|replica| {
-        replica.entry == first.entry && replica.received_writes() == first.received_writes()
+        replica.entry == first.entry && replica.received_writes == first.received_writes
     });
     let has_tombstone = cluster
         .current_replicas()
@@ -313,7 +313,7 @@ fn dropped_tombstone(state: &State, member: usize) -> Option<Stamp> {
     // A joined member stores its newest write, unless that write was a tombstone and has been dropped.
     let replica = &state.replicas[member];
     if replica.has_joined && replica.entry.is_none() {
-        return replica.received_writes().newest();
+        return replica.received_writes.newest();
     }
     None
 }

@@ -144,7 +144,7 @@ pub fn merge_data_loss_counts(replica: &mut Replica, own_index: usize, sender: &
 
 /// Merges an incoming write into the replica, and marks it as received. The newer write wins.
 pub fn merge_entry(replica: &mut Replica, write: Stamp) {
-    replica.entry = merged_entry(replica.entry, replica.received_writes(), write);
+    replica.entry = merged_entry(replica.entry, replica.received_writes, write);
     replica.mark_received(WriteSet::single(write));
 }
 
@@ -278,7 +278,7 @@ fn receive_state_while_joining(
 }
 
 fn merge_senders_writes(receiver: &mut Replica, sender: &SenderState) {
-    merge_state(receiver, sender.entry, sender.received_writes());
+    merge_state(receiver, sender.entry, sender.received_writes);
 }
 
 fn join_if_caught_up(
@@ -374,7 +374,7 @@ pub fn may_drop_tombstone(replica: &Replica, own_index: usize, key_state: KeySta
         // The peer must have the tombstone, or it could still store the deleted value.
         let peer_has_tombstone = peer_writes.contains(tombstone);
         // We must have all its writes, or an older put could arrive later and revive the key.
-        let we_have_all_peer_writes = peer_writes.is_subset_of(replica.received_writes());
+        let we_have_all_peer_writes = peer_writes.is_subset_of(replica.received_writes);
         peer_has_tombstone && we_have_all_peer_writes
     })
 }

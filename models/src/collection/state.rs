@@ -198,7 +198,7 @@ impl State {
     /// yet.
     pub fn next_stamps(&self, member: usize) -> impl Iterator<Item = Stamp> + use<> {
         // A stamp is a rank in timestamp order, from 1. The write ranks above all received ones.
-        let newest_received = self.replicas[member].received_writes().newest();
+        let newest_received = self.replicas[member].received_writes.newest();
         let lowest_rank = newest_received.map_or(1, |Stamp(rank)| rank + 1);
 
         // At most, it ranks above all existing writes. If the history is full, the range is empty.
@@ -358,7 +358,7 @@ impl Replica {
     /// that is `inserted_at` or later.
     fn shift_stamps_from(&mut self, inserted_at: Stamp) {
         self.entry = self.entry.map(|stamp| stamp.shifted_from(inserted_at));
-        self.coverage = self.coverage.shifted_from(inserted_at);
+        self.received_writes = self.received_writes.shifted_from(inserted_at);
         self.reported_writes = self.reported_writes.map(|writes| writes.shifted_from(inserted_at));
     }
 }
@@ -368,7 +368,7 @@ impl SenderState {
     /// that is `inserted_at` or later.
     fn shift_stamps_from(&mut self, inserted_at: Stamp) {
         self.entry = self.entry.map(|stamp| stamp.shifted_from(inserted_at));
-        self.coverage = self.coverage.shifted_from(inserted_at);
+        self.received_writes = self.received_writes.shifted_from(inserted_at);
         self.reported_writes = self.reported_writes.shifted_from(inserted_at);
     }
 }

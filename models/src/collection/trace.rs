@@ -260,7 +260,7 @@ impl TraceFormatter {
 
     fn describe_stored_and_received_writes(&self, replica: &Replica) -> String {
         let entry = self.entry_name(replica.entry);
-        let received_writes = self.format_writes(replica.received_writes());
+        let received_writes = self.format_writes(replica.received_writes);
         format!("holds {entry} {received_writes}")
     }
 

@@ -50,7 +50,7 @@ pub struct Replica {
     /// None before the first write, and after the replica has dropped a tombstone.
     pub entry: Option<Stamp>,
     /// All writes that the replica has received, including those that newer writes have replaced.
-    pub coverage: WriteSet,
+    pub received_writes: WriteSet,
     /// Number of times that each member has lost its data, as far as this member knows.
     pub incarnations: [Incarnation; MEMBERS_MAX],
     /// True if the member has joined the cluster and serves clients.
@@ -87,10 +87,10 @@ pub struct SenderState {
     /// Timestamp of the put or delete that the sender stores for the model's only key, if any.
     pub entry: Option<Stamp>,
     /// All writes that the sender has received, including those that newer writes have replaced.
-    pub coverage: WriteSet,
+    pub received_writes: WriteSet,
     /// The writes that the sender acknowledges to its peers.
     ///
-    /// Equal to `coverage`, unless a deliberate bug leaves some of them out.
+    /// Equal to `received_writes`, unless a deliberate bug leaves some of them out.
     pub reported_writes: WriteSet,
     /// Number of times that each member has lost its data, as far as the sender knows.
     pub incarnations: [Incarnation; MEMBERS_MAX],
@@ -138,21 +138,15 @@ pub enum Payload {
 }
 
 impl Replica {
-    /// Returns all writes that the member has received, including overwritten ones.
-    #[must_use]
-    pub fn received_writes(&self) -> WriteSet {
-        self.coverage
-    }
-
     /// Returns true if the member has received the given write.
     #[must_use]
     pub fn has_received(&self, write: Stamp) -> bool {
-        self.received_writes().contains(write)
+        self.received_writes.contains(write)
     }
 
     /// Adds `writes` to the set of writes that this replica has received.
     pub fn mark_received(&mut self, writes: WriteSet) {
-        self.coverage = self.received_writes().union(writes);
+        self.received_writes = self.received_writes.union(writes);
     }
 
     /// Returns true if `member` is on the member list that this replica uses.
@@ -164,7 +158,7 @@ impl Replica {
     /// from a snapshot.
     pub(super) fn restore_from(&mut self, snapshot: &Self) {
         self.entry = snapshot.entry;
-        self.mark_received(snapshot.received_writes());
+        self.mark_received(snapshot.received_writes);
         self.incarnations = snapshot.incarnations;
     }
 
@@ -191,12 +185,6 @@ impl SenderState {
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.incarnations[self.index()]
-    }
-
-    /// Returns all writes that the sender has received, including overwritten ones.
-    #[must_use]
-    pub fn received_writes(&self) -> WriteSet {
-        self.coverage
     }
 }
 

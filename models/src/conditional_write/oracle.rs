@@ -40,7 +40,7 @@ impl Oracle {
             return Response::SessionExpired;
         };
         let (id, low) = self.sessions.remove(position);
-        self.sessions.push((id, low.max(stamp.low)));
+        self.sessions.push((id, low.max(stamp.min_retry_seq)));
         if stamp.seq < low {
             return Response::SequenceRejected;
         }

@@ -90,7 +90,7 @@ fn event_lines(states: &[State], events: &[Event], after_each_write: &str) -> St
             "n0 receives write {} of c{}, oldest {}: {}{}{}\nn0 syncs\n{after_each_write}",
             stamp.seq,
             owners[call],
-            stamp.low,
+            stamp.min_retry_seq,
             if sent.write.makes_room { "make room and " } else { "" },
             words::list(sent.write.steps.iter().map(|step| step_words(step, call))),
             if is_answered { "" } else { ", response lost" }

@@ -117,11 +117,11 @@ impl Call {
 }
 
 impl Request {
-    pub const fn new(SessionStamp { session, seq, low }: SessionStamp) -> Self {
+    pub const fn new(SessionStamp { session, seq, min_retry_seq: low }: SessionStamp) -> Self {
         Self { session, seq, low, is_delivered: false }
     }
 
     pub const fn stamp(self) -> SessionStamp {
-        SessionStamp { session: self.session, seq: self.seq, low: self.low }
+        SessionStamp { session: self.session, seq: self.seq, min_retry_seq: self.low }
     }
 }

@@ -8,7 +8,6 @@ use super::rule::{self, Answer, Exchange, KEYS};
 use super::state::{Server, State};
 use crate::collection::types::{Stamp, WriteSet};
 
-
 /// An event in a model of two replicas, in which one replica (the requester) copies the state of
 /// the other (the server).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +71,7 @@ fn add_possible_requester_events(state: &State, events: &mut Vec<Event>) {
     }
 
     // It receives writes and drops tombstones only while it is a member of the cluster.
-    if state.requester().has_joined {
+    if state.requester.has_joined {
         add_possible_write_arrivals_at_requester(state, events);
         add_possible_tombstone_drops_at_requester(state, events);
     }
@@ -80,7 +79,7 @@ fn add_possible_requester_events(state: &State, events: &mut Vec<Event>) {
 
 fn add_possible_write_arrivals_at_requester(state: &State, events: &mut Vec<Event>) {
     // Any client write can arrive at the requester, one of the model's two replicas.
-    let requester_map = &state.requester().map;
+    let requester_map = &state.requester.map;
     for write in state.history.writes() {
         // The write can arrive alone.
         if !requester_map.has_received(write) {
@@ -107,7 +106,7 @@ fn add_possible_tombstone_drops_at_requester(state: &State, events: &mut Vec<Eve
 /// garbage-collect a tombstone, or restart without its data.
 fn add_possible_server_events(state: &State, events: &mut Vec<Event>) {
     let State { server, history, remaining_budget, .. } = state;
-    let requester = state.requester();
+    let requester = &state.requester;
 
     // While the requester copies the server's state, the server can answer its next request.
     // The requester may have a choice of requests, so we add an event for each.
@@ -142,7 +141,7 @@ fn can_server_drop_tombstone(state: &State, tombstone: Stamp) -> bool {
 
     // The server can be configured to keep each tombstone until its peer, the requester, has
     // received it. It never waits for a peer that is still joining the cluster.
-    let requester = state.requester();
+    let requester = &state.requester;
     if state.is_server_configured_to_wait() && requester.has_joined {
         return requester.map.has_received(tombstone);
     }
@@ -152,7 +151,7 @@ fn can_server_drop_tombstone(state: &State, tombstone: Stamp) -> bool {
 /// Returns true if the requester stores a tombstone for `key`, and may garbage-collect it because
 /// it has received all older writes to the key.
 fn can_requester_drop_tombstone(state: &State, key: usize) -> bool {
-    let requester = state.requester();
+    let requester = &state.requester;
     let history = &state.history;
     let Some(entry) = requester.map.entries[key] else { return false };
     let is_tombstone = history.deletes.contains(entry);
@@ -197,11 +196,11 @@ fn deliver_write_to_requester(state: &mut State, write: Stamp, lists_older_write
     } else {
         WriteSet::default()
     };
-    rule::receive_write_from_peer(state.requester_mut(), key, write, listed_writes);
+    rule::receive_write_from_peer(&mut state.requester, key, write, listed_writes);
 }
 
 fn start_exchange(state: &mut State) {
-    let requester = state.requester_mut();
+    let requester = &mut state.requester;
     requester.exchange = Some(Exchange::new(&requester.map));
 
     // The requester abandons its previous request, so it would ignore the answer.
@@ -213,13 +212,13 @@ fn start_exchange(state: &mut State) {
 /// Sets `has_missed_write` if the copy finishes without a write that the server had at the start.
 fn deliver_answer(state: &mut State, answer: &Answer) {
     // The requester ignores answers unless it is copying the server's state (an exchange).
-    let requester = state.requester_mut();
+    let requester = &mut state.requester;
     let Some(exchange) = requester.exchange else { return };
 
     // The exchange must deliver all writes that the server had when it sent its first answer.
     let expected_writes = match exchange.server_status_at_start {
-        Some(first_status) => first_status.received_writes(),
-        None => answer.server_status.received_writes(), // This is the first answer.
+        Some(first_status) => first_status.received_writes,
+        None => answer.server_status.received_writes, // This is the first answer.
     };
 
     rule::receive_answer(requester, answer);
@@ -255,13 +254,13 @@ fn drop_tombstone_at_server(state: &mut State, tombstone: Stamp) {
 }
 
 fn drop_tombstone_at_requester(state: &mut State, key: usize) {
-    let tombstone = state.requester_mut().map.entries[key].take().expect("the key has a tombstone");
+    let tombstone = state.requester.map.entries[key].take().expect("the key has a tombstone");
     state.tombstones_dropped_anywhere.insert(tombstone);
 }
 
 fn restart_requester_from_snapshot(state: &mut State) {
     // The requester keeps its data, but must rejoin the cluster, and forgets its pending request.
-    let requester = state.requester_mut();
+    let requester = &mut state.requester;
     requester.has_joined = false;
     requester.exchange = None;
     remove_answer_from_network(state);

@@ -38,7 +38,6 @@ use events::Event;
 use mutants::{Mutant, Rules};
 use state::{History, State};
 
-
 /// A model of a state transfer: one replica copies the state of another, while both keep receiving
 /// writes.
 #[derive(Clone, Debug)]

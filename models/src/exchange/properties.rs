@@ -76,10 +76,10 @@ fn check_invariant(model: &ExchangeModel, invariant: impl FnOnce() -> bool) -> b
 ///
 /// It may store nothing if that write is a garbage-collected tombstone.
 fn is_newest_write_stored(state: &State) -> bool {
-    let requester = state.requester();
+    let requester = &state.requester;
     (0..KEYS).all(|key| {
         let entry = requester.map.entries[key];
-        let newest_received = state.history.newest(key, requester.map.received_writes());
+        let newest_received = state.history.newest(key, requester.map.received_writes);
         let is_dropped_tombstone =
             newest_received.is_some_and(|write| state.tombstones_dropped_anywhere.contains(write));
         entry == newest_received || (entry.is_none() && is_dropped_tombstone)
@@ -89,7 +89,7 @@ fn is_newest_write_stored(state: &State) -> bool {
 /// Returns true if the current state transfer finishes once all writes and faults stop.
 fn exchange_terminates(state: &State) -> bool {
     // In an exchange, the requester copies the server's state. Play it to the end, without faults.
-    let mut requester = *state.requester();
+    let mut requester = state.requester;
     for _ in 0..REQUESTS_MAX {
         // The requester clears `exchange` when the exchange is complete.
         let Some(exchange) = &requester.exchange else { return true };
@@ -107,20 +107,20 @@ fn exchange_terminates(state: &State) -> bool {
 
 /// Returns true if the requester has found out that the server has deleted one of its keys.
 fn has_found_deleted_key(state: &State) -> bool {
-    let requester = state.requester();
+    let requester = &state.requester;
     let Some(exchange) = &requester.exchange else { return false };
     exchange.deleted_on_server.iter().any(Option::is_some)
 }
 
 fn is_fetching_new_writes(state: &State) -> bool {
-    let requester = state.requester();
+    let requester = &state.requester;
     requester.exchange.is_some_and(|exchange| exchange.is_fetching_new_writes)
 }
 
 /// Returns true if the replica that is copying the server's state may miss a delete, because the
 /// server has garbage-collected a tombstone during the copy.
 fn has_server_dropped_needed_tombstone(state: &State) -> bool {
-    let requester = state.requester();
+    let requester = &state.requester;
     let Some(exchange) = &requester.exchange else { return false };
     let Some(status_at_start) = exchange.server_status_at_start else { return false };
     let current_status = state.server.status(&state.history);

@@ -21,7 +21,6 @@
 use crate::collection::rule::merged_entry;
 use crate::collection::types::{Incarnation, Stamp, WriteSet};
 
-
 /// Number of keys in the model.
 pub const KEYS: usize = 2;
 
@@ -34,7 +33,7 @@ pub struct Map {
     /// Newest stored write for each key. None if the key was never written, or if its tombstone was dropped.
     pub entries: [Option<Stamp>; KEYS],
     /// Ids of all writes that the replica has received, including overwritten ones.
-    pub coverage: WriteSet,
+    pub received_writes: WriteSet,
 }
 
 /// A replica that copies the state of another replica, the server.
@@ -96,7 +95,7 @@ pub struct ServerStatus {
     /// Number of times that the server has lost its data.
     pub incarnation: Incarnation,
     /// Ids of all writes that the server has received, including overwritten ones.
-    pub coverage: WriteSet,
+    pub received_writes: WriteSet,
     /// The writes that the server may have garbage-collected.
     ///
     /// The set contains each garbage-collected tombstone, and all older writes by the same author.
@@ -377,7 +376,7 @@ pub fn must_fetch_new_writes(
     status_at_start: &ServerStatus,
     current_status: &ServerStatus,
 ) -> bool {
-    !current_status.received_writes().is_subset_of(status_at_start.received_writes())
+    !current_status.received_writes.is_subset_of(status_at_start.received_writes)
 }
 
 /// Returns true if a state transfer must start over, because the server has meanwhile
@@ -398,7 +397,7 @@ pub fn complete_exchange(requester: &mut Requester, exchange: &Exchange) {
     apply_changes_copied_from_server(&mut requester.map, exchange);
 
     // The requester has now caught up with everything the server had when the transfer began.
-    let server_writes = exchange.server_status_at_start().received_writes();
+    let server_writes = exchange.server_status_at_start().received_writes;
     requester.map.mark_received(server_writes);
 
     requester.has_joined = true;
@@ -418,7 +417,7 @@ fn apply_changes_copied_from_server(map: &mut Map, exchange: &Exchange) {
     }
 
     // The buffer stores only the newest write to each key. Count the older ones as received too.
-    map.mark_received(exchange.buffered.received_writes());
+    map.mark_received(exchange.buffered.received_writes);
 }
 
 impl Requester {
@@ -432,7 +431,7 @@ impl Exchange {
     /// Begins a state transfer to a replica that already has the data in `requester_map`.
     #[must_use]
     pub fn new(requester_map: &Map) -> Self {
-        Self { received_at_start: requester_map.received_writes(), ..Self::default() }
+        Self { received_at_start: requester_map.received_writes, ..Self::default() }
     }
 
     /// Returns every request that this replica could send next to the peer whose state it copies.
@@ -456,7 +455,7 @@ impl Exchange {
         let mut known_writes = self.received_at_start;
         if self.is_fetching_new_writes {
             // The first pass has already transferred all writes that the server had at the start.
-            known_writes = known_writes.union(self.server_status_at_start().received_writes());
+            known_writes = known_writes.union(self.server_status_at_start().received_writes);
         }
         Request::NextEntry { known_writes, last_key: self.last_key }
     }
@@ -515,51 +514,39 @@ impl Map {
 
     /// Merges a write to `key`, and marks the write as received. The newest write to the key wins.
     pub fn merge(&mut self, key: usize, write: Stamp) {
-        self.entries[key] = merged_entry(self.entries[key], self.received_writes(), write);
+        self.entries[key] = merged_entry(self.entries[key], self.received_writes, write);
         self.mark_received(WriteSet::single(write));
-    }
-
-    /// Returns all writes that the replica has received, including overwritten ones.
-    #[must_use]
-    pub fn received_writes(&self) -> WriteSet {
-        self.coverage
     }
 
     /// Returns true if the replica has received the given write.
     #[must_use]
     pub fn has_received(&self, write: Stamp) -> bool {
-        self.received_writes().contains(write)
+        self.received_writes.contains(write)
     }
 
     /// Returns true if the replica has received all of the given writes.
     #[must_use]
     pub fn has_received_all(&self, writes: WriteSet) -> bool {
-        writes.is_subset_of(self.received_writes())
+        writes.is_subset_of(self.received_writes)
     }
 
     /// Adds the given writes to the set of writes that the replica has received.
     pub fn mark_received(&mut self, writes: WriteSet) {
-        self.coverage = self.received_writes().union(writes);
+        self.received_writes = self.received_writes.union(writes);
     }
 
     /// Returns true if this replica may have missed a delete whose tombstone a peer (`server`) has
     /// already garbage-collected.
     #[must_use]
     pub fn may_have_missed_delete(&self, server: &ServerStatus) -> bool {
-        let maybe_dropped = server.maybe_dropped.intersection(server.received_writes());
+        let maybe_dropped = server.maybe_dropped.intersection(server.received_writes);
         !self.has_received_all(maybe_dropped)
     }
 }
 
 impl ServerStatus {
-    /// Returns all writes that the server has received, including overwritten ones.
-    #[must_use]
-    pub fn received_writes(&self) -> WriteSet {
-        self.coverage
-    }
-
     fn has_received(&self, write: Stamp) -> bool {
-        self.received_writes().contains(write)
+        self.received_writes.contains(write)
     }
 
     fn has_lost_data_since(&self, earlier_status: &Self) -> bool {

@@ -15,7 +15,7 @@ pub struct State {
     pub history: History,
     /// The requester, which is the replica that copies the other replica's data. Printed traces
     /// call it the asker.
-    pub asker: Requester,
+    pub requester: Requester,
     /// The replica that sends its data to the other replica on request.
     pub server: Server,
     /// The server's answer to the latest request for its data, while that answer is in transit.
@@ -67,10 +67,10 @@ impl State {
     /// later events.
     #[must_use]
     pub fn new(history: History, bounds: &Bounds) -> Self {
-        // The model has two replicas. The asker requests a copy of the server's state.
+        // The model has two replicas. The requester asks for a copy of the server's state.
         Self {
             history,
-            asker: Requester::empty_cluster_member(),
+            requester: Requester::empty_cluster_member(),
             server: Server::default(),
             answer: None,
             stale_answer: None,
@@ -78,16 +78,6 @@ impl State {
             has_missed_write: false,
             remaining_budget: *bounds,
         }
-    }
-
-    /// Returns the requester, the replica that copies the other replica's state. Its field is named
-    /// `asker`.
-    pub(super) fn requester(&self) -> &Requester {
-        &self.asker
-    }
-
-    pub(super) fn requester_mut(&mut self) -> &mut Requester {
-        &mut self.asker
     }
 
     /// Returns true if the model is configured so that the server keeps each tombstone until the
@@ -111,7 +101,7 @@ impl Server {
     pub fn status(&self, history: &History) -> ServerStatus {
         ServerStatus {
             incarnation: self.incarnation,
-            coverage: self.map.received_writes(),
+            received_writes: self.map.received_writes,
             maybe_dropped: history.with_older_writes_of_same_authors(self.dropped_tombstones),
             drop_count: self.drop_count,
         }

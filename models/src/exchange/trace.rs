@@ -58,8 +58,8 @@ fn describe_initial_state(states: &[State]) -> String {
 fn writes_received_by_any_replica(states: &[State]) -> WriteSet {
     let mut writes = WriteSet::default();
     for state in states {
-        for replica_map in [&state.requester().map, &state.server.map] {
-            writes = writes.union(replica_map.received_writes());
+        for replica_map in [&state.requester.map, &state.server.map] {
+            writes = writes.union(replica_map.received_writes);
         }
     }
     writes
@@ -86,7 +86,7 @@ fn describe_event(state: &State, event: Event) -> String {
             }
         }
         Event::RequesterDropsTombstone { key } => {
-            let tombstone = state.requester().map.entries[key].expect("the key has a tombstone");
+            let tombstone = state.requester.map.entries[key].expect("the key has a tombstone");
             format!("the {REQUESTER} drops {}", name(tombstone))
         }
         // In an exchange, the requester copies the server's state through requests and answers.
@@ -128,15 +128,15 @@ fn describe_reply(history: &History, reply: Reply) -> String {
 /// transfer has ended.
 fn describe_changes(before: &State, after: &State) -> String {
     let mut changes = Vec::new();
-    if before.requester().map != after.requester().map {
-        let data = describe_map(&after.history, &after.requester().map);
+    if before.requester.map != after.requester.map {
+        let data = describe_map(&after.history, &after.requester.map);
         changes.push(format!("{REQUESTER} {data}"));
     }
     if before.server.map != after.server.map {
         let data = describe_map(&after.history, &after.server.map);
         changes.push(format!("{SERVER} {data}"));
     }
-    if before.requester().exchange.is_some() && after.requester().exchange.is_none() {
+    if before.requester.exchange.is_some() && after.requester.exchange.is_none() {
         changes.push("the exchange is over".to_owned());
     }
     changes.join("; ")
@@ -148,7 +148,7 @@ fn describe_map(history: &History, map: &Map) -> String {
     let stored_writes = map.entries.iter().flatten();
     let names: Vec<_> = stored_writes.map(|write| format_write(history, *write)).collect();
     let entries = if names.is_empty() { "nothing".to_owned() } else { names.join(" ") };
-    format!("holds {entries} {}", format_writes(history, map.received_writes()))
+    format!("holds {entries} {}", format_writes(history, map.received_writes))
 }
 
 fn format_writes(history: &History, writes: WriteSet) -> String {

@@ -12,7 +12,6 @@ use super::history::Writes;
 use super::operations::{self, CLOCK_SKEW_MAX_MS};
 use super::state::{CLOCK_TIMES, Replica, Snapshot, State};
 
-
 /// An event at one of the replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Event {

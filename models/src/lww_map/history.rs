@@ -16,7 +16,6 @@ use plimsoll::value::{Encoded, Value};
 
 use super::bounds::{Bounds, WRITES_MAX};
 
-
 /// All writes that clients have made in the cluster, from the oldest to the newest.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct History(Arc<[Write]>);

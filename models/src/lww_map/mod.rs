@@ -36,7 +36,6 @@ use history::History;
 use mutants::{MapImplementation, Mutant};
 use state::{ReplicaCache, State};
 
-
 /// A model of a few replicas, each of which runs Plimsoll's real last-writer-wins map.
 #[derive(Clone, Debug)]
 pub struct LwwMapModel {

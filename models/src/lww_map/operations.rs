@@ -6,7 +6,6 @@ use plimsoll::codec::{Reader, Writer};
 use plimsoll::crdt::{Entry, LwwMap, WriteIdSet};
 use plimsoll::kv::QualifiedKey;
 
-
 /// Maximum difference between the clocks of the replicas, in milliseconds.
 pub const CLOCK_SKEW_MAX_MS: u64 = 10;
 

@@ -12,7 +12,6 @@ use super::bounds::Bounds;
 use super::history::{History, KEYS, Writes};
 use super::operations::{self, has_value_in_memory};
 
-
 /// One state of a modelled cluster whose replicas each store a last-writer-wins map.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {

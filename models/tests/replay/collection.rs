@@ -253,7 +253,10 @@ impl Walk {
             Event::Push { stamp, to } => {
                 let pushes = &self.writes[stamp.index()].pushes;
                 let epoch = self.nodes[to].replica.epoch();
-                let push = pushes.iter().find(|push| push.epoch == epoch).unwrap_or(&pushes[0]);
+                let push = pushes
+                    .iter()
+                    .find(|push| push.member_list_version == epoch)
+                    .unwrap_or(&pushes[0]);
                 self.nodes[to].receive(Envelope { to: id(to), ..push.clone() });
             }
             Event::Relay { from, to } => self.send_now(from, to, Payload::Push),
@@ -340,7 +343,7 @@ impl Walk {
     fn exchange_partially(&mut self, from: usize, to: usize) {
         let Some(mut answer) = self.first_answer(from, to) else { return };
         if let Body::Answer(response) = &mut answer.body
-            && let ExchangeData::Entries { is_last, .. } = &mut response.reply
+            && let ExchangeData::Entries { is_last, .. } = &mut response.requested_data
         {
             *is_last = false;
         }
@@ -397,13 +400,13 @@ impl Walk {
         let members_to_ask = listed().filter(|peer| *peer != member && !asked.contains(*peer));
         View {
             entry: replica.entry,
-            received_writes: replica.received_writes().iter().collect(),
+            received_writes: replica.received_writes.iter().collect(),
             read: replica.has_joined.then(|| replica.entry.filter(is_live)),
             epoch: replica.list.epoch.into(),
             incarnations: listed().map(|peer| replica.incarnations[peer].0.into()).collect(),
             has_exchanged_with_all: rule::has_exchanged_with_all(replica, member),
             members_to_ask: members_to_ask.map(id).collect(),
-            known_to_all: replica.received_writes().iter().filter(would_drop).collect(),
+            known_to_all: replica.received_writes.iter().filter(would_drop).collect(),
         }
     }
 

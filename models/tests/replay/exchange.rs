@@ -98,7 +98,7 @@ impl Walk {
         if !self.old_answers.is_empty() {
             events.push(Event::ReceiveStaleAnswer);
         }
-        let is_exchanging = self.state.asker.exchange.is_some();
+        let is_exchanging = self.state.requester.exchange.is_some();
         draw(&mut self.rng, &events, |event| match event {
             Event::Answer { .. } | Event::ReceiveAnswer => 16,
             Event::StartExchange if !is_exchanging => 12,
@@ -125,7 +125,7 @@ impl Walk {
             }
         }
 
-        let State { asker, server, .. } = self.state;
+        let State { requester: asker, server, .. } = self.state;
         compare("the server", &server.map, &self.real_map(SERVER))?;
         compare("the requester", &asker.map, &self.real_map(REQUESTER))?;
         compare("has joined", &asker.has_joined, &self.nodes[REQUESTER].replica.has_joined())?;
@@ -152,7 +152,7 @@ impl Walk {
             }
             Event::ServerReceivesWrite { write } => self.push(SERVER, write, false),
             Event::RequesterDropsTombstone { key } => {
-                self.drop_tombstone(REQUESTER, self.state.asker.map.entries[key].unwrap());
+                self.drop_tombstone(REQUESTER, self.state.requester.map.entries[key].unwrap());
             }
             Event::ServerDropsTombstone { tombstone } => {
                 let stored = self.state.server.map.entries[self.state.history.key_of(tombstone)];
@@ -172,7 +172,7 @@ impl Walk {
                 self.in_transit = server.receive(request);
                 // Only the made-up reports may let the requester drop a tombstone.
                 if let Some(Envelope { body: Body::Answer(response), .. }) = &mut self.in_transit {
-                    response.image.is_whole = false;
+                    response.server_report.has_exchanged_with_all = false;
                 }
             }
             Event::ReceiveAnswer => {
@@ -207,7 +207,10 @@ impl Walk {
     /// Tells a replica that its peer has a tombstone, and lets it drop that one.
     fn drop_tombstone(&mut self, member: usize, tombstone: Stamp) {
         let report = self.report_to(member, WriteSet::single(tombstone));
-        self.deliver(member, Body::Digest(Box::new(ReplicaReport { is_whole: true, ..report })));
+        self.deliver(
+            member,
+            Body::Digest(Box::new(ReplicaReport { has_exchanged_with_all: true, ..report })),
+        );
         self.nodes[member].change(|replica, now| replica.drop_tombstones(KEYS.len(), now));
     }
 
@@ -224,11 +227,11 @@ impl Walk {
                 asked_by: from,
                 exchange: ask.exchange,
                 step: ask.step,
-                image: self.report_to(SERVER, writes.unwrap_or_default()),
-                time: HybridTime::default(),
+                server_report: self.report_to(SERVER, writes.unwrap_or_default()),
+                server_clock_time: HybridTime::default(),
                 collected: dropped.iter().map(|id| (id.author, id.counter)).collect(),
                 dropped: 0,
-                reply: match ask.question {
+                requested_data: match ask.query {
                     ExchangeQuery::Entries { .. } => {
                         ExchangeData::Entries { entries: Vec::new(), is_last: true }
                     }
@@ -242,18 +245,27 @@ impl Walk {
     fn report_to(&self, receiver: usize, writes: WriteSet) -> ReplicaReport {
         ReplicaReport {
             from: self.nodes[1 - receiver].replica.author(),
-            coverage: writes.iter().map(|write| self.entries[write.index()].write_id()).collect(),
+            received_writes: writes
+                .iter()
+                .map(|write| self.entries[write.index()].write_id())
+                .collect(),
             incarnations: Default::default(),
             has_joined: true,
-            is_whole: false,
-            lasting: 0,
+            has_exchanged_with_all: false,
+            permanent_values_hash: 0,
         }
     }
 
     /// Delivers a message in the name of the other member, and returns the reply.
     fn deliver(&mut self, to: usize, body: Body) -> Option<Envelope> {
         let from = self.nodes[1 - to].replica.author();
-        self.nodes[to].receive(Envelope { from, epoch: 0, to: id(to), wall: START, body })
+        self.nodes[to].receive(Envelope {
+            from,
+            member_list_version: 0,
+            to: id(to),
+            sender_wall_clock: START,
+            body,
+        })
     }
 
     fn real_map(&self, member: usize) -> Map {
@@ -261,13 +273,13 @@ impl Walk {
         // `real_entry` uses the model's stamp as the logical time.
         let stored = |key| Some(Stamp(replica.map().entry(key)?.stamp().time.logical as u8));
         let coverage = self.write_set(replica.received_writes());
-        Map { entries: KEYS.each_ref().map(stored), coverage }
+        Map { entries: KEYS.each_ref().map(stored), received_writes: coverage }
     }
 
     fn real_query(&self) -> Option<Query> {
         let Node { replica, now, .. } = &self.nodes[REQUESTER];
         let Body::Ask(request) = replica.repeat_request(*now)?.body else { return None };
-        Some(match request.question {
+        Some(match request.query {
             ExchangeQuery::Entries { known, after } => Query::Entries {
                 known_writes: self.write_set(&known),
                 last_key: KEYS.iter().position(|key| Some(key) == after.as_ref()),

@@ -31,7 +31,14 @@ impl Node {
         let options =
             Options { clock_bound_ms: CLOCK_BOUND_MS, chunk_bytes: 1, ..Options::default() };
         let (member, reserved) = (id(member), UnixMillis(0));
-        let start = StartOptions { member, number: 1, members, reserved, is_durable, options };
+        let start = StartOptions {
+            member,
+            restart_counter: 1,
+            members,
+            saved_timestamp_limit: reserved,
+            is_durable,
+            options,
+        };
         let replica = Replica::begin(start.clone(), None, Incarnation(0));
         let now = Now { monotonic_ms: 0, wall: START };
         let mut node = Self { replica, identities: Vec::new(), now, start, disk: Vec::new() };
@@ -54,8 +61,8 @@ impl Node {
     }
 
     fn next_start(&mut self) -> StartOptions {
-        self.start.number += 1;
-        self.start.reserved = self.replica.timestamp_upper_bound();
+        self.start.restart_counter += 1;
+        self.start.saved_timestamp_limit = self.replica.timestamp_upper_bound();
         self.start.clone()
     }
 

@@ -137,7 +137,11 @@ impl Options {
 
     pub fn run_options(&self) -> RunOptions {
         RunOptions {
-            printed: self.trace.then_some(Filter { from: self.from, to: self.to, node: self.node }),
+            trace_filter: self.trace.then_some(Filter {
+                from: self.from,
+                to: self.to,
+                node: self.node,
+            }),
             mutant: self.mutant.clone(),
             is_repeated: !self.once && !self.trace,
         }

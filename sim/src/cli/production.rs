@@ -164,7 +164,7 @@ impl Simulator for Args {
     fn run(job: &Schedule, options: &RunOptions) -> Report {
         let run_once =
             |filter| runner::in_new_thread(options.mutant.as_deref(), || run(job, filter));
-        let first = run_once(options.printed);
+        let first = run_once(options.trace_filter);
         if first.result.is_err() || !options.is_repeated {
             return first;
         }

@@ -154,7 +154,7 @@ impl Simulator for Args {
         let bug = self.options.mutant.as_deref();
         let page = if let Some((schedule, _)) = &shrunk {
             let job = Job::Schedule(Box::new(schedule.clone()));
-            let options = RunOptions { printed: None, ..self.options.run_options() };
+            let options = RunOptions { trace_filter: None, ..self.options.run_options() };
             runner::draw(&job, bug, &runner::run(&job, &options))
         } else {
             runner::draw(job, bug, report)

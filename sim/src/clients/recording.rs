@@ -182,7 +182,7 @@ impl ClientHistory {
 
     /// Records the log position at which a read was executed.
     pub fn set_log_position(&mut self, history_index: u32, log_position: LogPosition) {
-        self.recorder.history.calls[history_index as usize].label = Some(log_position);
+        self.recorder.history.calls[history_index as usize].log_position = Some(log_position);
     }
 
     /// Returns the id of the first request sent for a client operation, or None if none was sent.
@@ -451,7 +451,7 @@ impl ClientHistory {
         // client calls and the cluster's own maintenance commands have log positions.
         let history = &self.recorder.history;
         let call_positions = history.calls.iter().filter_map(log_position_of_call);
-        let maintenance_positions = history.upkeep.iter().map(log_position_of_maintenance);
+        let maintenance_positions = history.maintenance.iter().map(log_position_of_maintenance);
 
         if self.lacks_log_positions {
             let first = history.calls.iter().find_map(Call::created_version);
@@ -475,7 +475,7 @@ impl ClientHistory {
 /// Returns the Raft log position at which an operation was executed, or None if it was not.
 const fn log_position_of_call(call: &Call) -> Option<LogPosition> {
     // The history labels each executed call with its log position.
-    call.label
+    call.log_position
 }
 
 fn describe_log_position(call: &Call) -> String {
@@ -489,7 +489,7 @@ fn describe_log_position(call: &Call) -> String {
 
 const fn log_position_of_maintenance(maintenance: &Maintenance) -> LogPosition {
     // The history labels each piece of maintenance with the log position at which it was done.
-    maintenance.label
+    maintenance.log_position
 }
 
 /// Checks that a history is linearizable, with two independent algorithms.

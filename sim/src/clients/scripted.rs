@@ -123,7 +123,7 @@ impl ScriptedClient {
     fn write(&mut self, node: u8, mut write: SessionWrite, context: &mut Context<'_>) {
         let unknown_session = SessionId { epoch: 0, index: write.client.into() };
         let session = *self.sessions.get(&write.client).unwrap_or(&unknown_session);
-        let stamp = SessionStamp { session, seq: write.seq, low: write.low };
+        let stamp = SessionStamp { session, seq: write.seq, min_retry_seq: write.low };
         write.steps.iter_mut().for_each(|step| set_real_epoch(step, &self.epochs));
         let first_arrival = self.writes.entry((session, write.seq)).or_insert_with(|| {
             let (action, recorded) = to_action_and_request(&write.keyspace, write.steps);

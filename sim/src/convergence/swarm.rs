@@ -201,9 +201,9 @@ impl Swarm {
     pub fn start_parameters(&self, id: u64, incarnation_number: u64) -> StartOptions {
         StartOptions {
             member: MemberId(id),
-            number: incarnation_number,
+            restart_counter: incarnation_number,
             members: self.member_list.clone(),
-            reserved: UnixMillis(0),
+            saved_timestamp_limit: UnixMillis(0),
             is_durable: false,
             options: Options::default(),
         }

@@ -119,7 +119,7 @@ impl RunState {
         self.node_hosts.entry(random_numbers.id).or_insert(host.host_and_disks());
 
         let mut options = self.node_options(host);
-        options.probe = Some(Arc::new(HostObserver {
+        options.observer = Some(Arc::new(HostObserver {
             shared,
             host_index,
             disk_latency_us_min: self.plan.disk_us_min,
@@ -151,7 +151,7 @@ impl RunState {
 
         // The initial nodes bootstrap ("found") the cluster together. All other nodes join later.
         options.bootstrap_expect = size(plan.nodes);
-        options.may_found = host.role == HostRole::Bootstrapper;
+        options.may_create_cluster = host.role == HostRole::Bootstrapper;
 
         options.raft = plan.options_of(host.index);
         options.storage = plan.storage_options();

@@ -189,9 +189,11 @@ impl RemoteClient {
         let (response, position) = self.await_response(&describe(operation), timeout, call).await;
         match response {
             // The linearizability check needs the Raft log position at which the read was executed.
-            Ok(result) => {
-                self.finish_with_read_position(operation, result, position.map(|it| it.label))
-            }
+            Ok(result) => self.finish_with_read_position(
+                operation,
+                result,
+                position.map(|it| it.log_position),
+            ),
             Err(error) => self.handle_failure(operation, &error),
         }
     }
@@ -353,7 +355,7 @@ impl RemoteClient {
 
         // The client must know where the write is in the Raft log, and its "stamp": the session id
         // and sequence number that identify the write.
-        let Some(OperationPosition { label: log_position, stamp: Some(stamp) }) = position else {
+        let Some(OperationPosition { log_position, stamp: Some(stamp) }) = position else {
             return self.record_invalid_response(operation, &format!("{response:?}"));
         };
 
@@ -490,7 +492,7 @@ fn parse_write_id(id: &str) -> Option<SessionStamp> {
     let epoch = u64::from_str_radix(parts.next()?, 16).ok()?;
     let index = parts.next()?.parse().ok()?;
     let seq = parts.next()?.parse().ok()?;
-    Some(SessionStamp { session: SessionId { epoch, index }, seq, low: 0 })
+    Some(SessionStamp { session: SessionId { epoch, index }, seq, min_retry_seq: 0 })
 }
 
 fn malformed_write_id(request: u64, write_id: &str) -> Violation {

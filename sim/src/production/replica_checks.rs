@@ -35,7 +35,7 @@ impl RunState {
         self.record_any_violation(result);
 
         let confirmations = &mut self.replica_checker.confirmations;
-        let result = confirmations.check_write(host_index, replica_kind, write.dot);
+        let result = confirmations.check_write(host_index, replica_kind, write.write_id);
         self.record_any_violation(result);
 
         if let Some(value) = value {

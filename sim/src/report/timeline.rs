@@ -60,7 +60,7 @@ impl Event {
 
 impl From<&Note> for Event {
     fn from(note: &Note) -> Self {
-        let Note { step, at_us, node, what: kind } = *note;
+        let Note { step, at_us, node, kind } = *note;
         Self {
             time: SimTime { step, at_us },
             node,

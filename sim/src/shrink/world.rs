@@ -73,7 +73,7 @@ fn remove_faults(shrinker: &mut Shrinker<'_, TimedSchedule>) {
     // Most faults hit single messages, and few failures need one of them.
     let best = shrinker.best.clone();
     let mut rare = best.clone();
-    rare.schedule.deviations.retain(|subject, _| !matches!(subject, Subject::Message { .. }));
+    rare.schedule.faults.retain(|subject, _| !matches!(subject, Subject::Message { .. }));
     if rare.schedule != best.schedule {
         shrinker.keep_first([best.without_faults(0..best.faults.len()), rare]);
     }
@@ -88,7 +88,7 @@ fn lower_settings(shrinker: &mut Shrinker<'_, TimedSchedule>) {
             let mut case = best.clone();
             *setting(&mut case.schedule.plan) = *value;
             let hosts = (1 << (case.schedule.plan.nodes + case.schedule.plan.spares)) - 1;
-            for fault in case.schedule.deviations.values_mut().filter(|it| it.kind.has_links()) {
+            for fault in case.schedule.faults.values_mut().filter(|it| it.kind.has_links()) {
                 *fault = fault.with_links(fault.links() & links_between(hosts, hosts));
             }
             case
@@ -150,7 +150,7 @@ impl TimedSchedule {
 
     fn without_operations(&self, positions: Range<usize>) -> Self {
         let mut case = self.clone();
-        case.schedule.deviations.extend(case.operations.drain(positions).map(|it| (it, OMITTED)));
+        case.schedule.faults.extend(case.operations.drain(positions).map(|it| (it, OMITTED)));
         case
     }
 }
@@ -163,7 +163,7 @@ impl Case for TimedSchedule {
     fn without_faults(&self, positions: Range<usize>) -> Self {
         let mut case = self.clone();
         for (_, subject) in case.faults.drain(positions) {
-            case.schedule.deviations.remove(&subject);
+            case.schedule.faults.remove(&subject);
         }
         case
     }

@@ -87,7 +87,7 @@ impl RaftMessage {
     /// Nodes send this greeting to find each other and start a cluster.
     fn from_hello(to: RaftId, hello: &Hello) -> Self {
         // The sender is a member of a cluster, has pledged (promised) to start one, or neither.
-        let kind = match (&hello.cluster, &hello.pledge) {
+        let kind = match (&hello.cluster, &hello.agreement) {
             (Some(_), _) => "hello-of-member",
             (None, Some(_)) => "hello-of-pledged",
             (None, None) => "hello",
@@ -298,7 +298,7 @@ impl fmt::Display for CrdtMessage {
 /// The simulator uses the hash to check that the same seed always produces the same messages.
 fn hello_fingerprint(hello: &Hello) -> u64 {
     let cluster_id = hello.cluster.map_or(0, |cluster| cluster.0);
-    let pledge_hash = match &hello.pledge {
+    let pledge_hash = match &hello.agreement {
         Some(pledge) => pledge.cluster.0 ^ pledge.at.0,
         None => 0,
     };

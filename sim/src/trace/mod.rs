@@ -73,14 +73,10 @@ pub struct Note {
     /// Index of the node on which the event occurred, or None if it concerns no single node.
     pub node: Option<u8>,
     /// Kind of the event, with its details.
-    pub what: EventKind,
+    pub kind: EventKind,
 }
 
 impl Note {
-    const fn kind(&self) -> &EventKind {
-        &self.what
-    }
-
     /// Returns the event as a line of text, followed by the contents of its request or command.
     pub(crate) fn format_line(
         &self,
@@ -93,14 +89,14 @@ impl Note {
     /// Like [`Self::format_line`], without the time and the node.
     pub(crate) fn text(&self, look_up_contents: impl FnOnce(Payload) -> Option<String>) -> String {
         // An event stores only a request number or a log index, so look up the contents.
-        let contents = match *self.kind() {
+        let contents = match self.kind {
             EventKind::Ask { request } => look_up_contents(Payload::Request(request)),
             EventKind::Apply { index, .. } => look_up_contents(Payload::Command(index)),
             _ => None,
         };
         match contents {
-            Some(contents) => format!("{}: {contents}", self.kind()),
-            None => self.kind().to_string(),
+            Some(contents) => format!("{}: {contents}", self.kind),
+            None => self.kind.to_string(),
         }
     }
 }
@@ -108,7 +104,7 @@ impl Note {
 impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = SimTime { step: self.step, at_us: self.at_us };
-        f.write_str(&event_line(time, self.node, &self.kind().to_string()))
+        f.write_str(&event_line(time, self.node, &self.kind.to_string()))
     }
 }
 

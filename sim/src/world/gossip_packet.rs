@@ -73,12 +73,12 @@ impl CoverageFlags {
         match body {
             // Replicas find the keys in which they differ by comparing the nodes of a tree of key hashes.
             Body::Ask(ask) => {
-                flags.requests_key_hashes = matches!(&ask.question, ExchangeQuery::Nodes(_))
+                flags.requests_key_hashes = matches!(&ask.query, ExchangeQuery::Nodes(_))
             }
             Body::Answer(answer) => {
-                let sender_status = &answer.image;
+                let sender_status = &answer.server_report;
                 flags.is_response_from_joined_replica = sender_status.has_joined;
-                flags.has_large_entry = contains_large_entry(&answer.reply);
+                flags.has_large_entry = contains_large_entry(&answer.requested_data);
             }
             _ => {}
         }
@@ -233,7 +233,7 @@ impl ReplicaHeader {
         };
         Self {
             sender_incarnation: envelope.from.incarnation.0,
-            member_list_epoch: envelope.epoch,
+            member_list_epoch: envelope.member_list_version,
             exchange_number,
             step_in_exchange,
         }

@@ -58,7 +58,7 @@ impl World {
         let mut notes = self.run.trace.notes_since(&mut self.recorder.note_count);
         // The trace has a fault after its effects, because only these show that it was possible.
         notes.sort_by_key(|note| {
-            !matches!(note, Note { node: None, what: EventKind::Fault(_), .. })
+            !matches!(note, Note { node: None, kind: EventKind::Fault(_), .. })
         });
         let mut changes = Vec::new();
         for index in self.hosts.indexes() {
@@ -67,7 +67,7 @@ impl World {
                 changes.push((index, self.recorder.recording.changes(index, state)));
             }
         }
-        let is_idle_tick = matches!(notes[..], [Note { what: EventKind::Tick, .. }]);
+        let is_idle_tick = matches!(notes[..], [Note { kind: EventKind::Tick, .. }]);
         if is_idle_tick && !is_last && changes.iter().all(|(_, changes)| changes.is_empty()) {
             return;
         }
@@ -76,7 +76,7 @@ impl World {
         for note in &notes {
             let text = note.text(|payload| self.describe(payload));
             let Recorder { recording, sent, written, .. } = &mut self.recorder;
-            let (sender, cause) = match note.what {
+            let (sender, cause) = match note.kind {
                 EventKind::Receive(it) => (Some(it.from), sent.get(&it.fingerprint())),
                 EventKind::Hear(it) => (Some(it.link.0), sent.get(&it.fingerprint())),
                 EventKind::Sync { .. } => (None, written.get(&note.node)),
@@ -84,7 +84,7 @@ impl World {
             };
             let position = recording.push(note.into(), text, sender, cause.copied());
             positions.push(position);
-            match note.what {
+            match note.kind {
                 EventKind::Send(message) => sent.insert(message.fingerprint(), position),
                 EventKind::Say(message) => sent.insert(message.fingerprint(), position),
                 EventKind::Write { .. } => written.insert(note.node, position),
@@ -94,7 +94,7 @@ impl World {
         for (node, changes) in changes {
             let first = notes.iter().position(|note| note.node == Some(node)).unwrap_or(0);
             // An entry changes when a command is applied, whatever has led to that.
-            let is_apply = |it: &Note| it.node == Some(node) && it.what.applied_index().is_some();
+            let is_apply = |it: &Note| it.node == Some(node) && it.kind.applied_index().is_some();
             let applied = notes.iter().rposition(is_apply).unwrap_or(first);
             let (entries, others) =
                 changes.into_iter().partition(|(_, name, _)| name.contains('/'));

@@ -171,7 +171,7 @@ impl Run {
     /// Returns the data needed to replay this simulation: its settings and all faults so far.
     pub fn schedule(&self) -> Schedule {
         let faults = self.choices.faults().clone();
-        Schedule { plan: self.plan.clone(), deviations: faults }
+        Schedule { plan: self.plan.clone(), faults }
     }
 
     /// Records an event in the trace, and in the hash that shows whether two runs are identical.
@@ -201,7 +201,7 @@ impl Run {
     ///
     /// Leaves the hash of the run unchanged, so use this only if the event's cause is in the hash.
     pub fn record(&mut self, node: Option<u8>, event: EventKind) {
-        let entry = Note { step: self.steps, at_us: self.now_us, node, what: event };
+        let entry = Note { step: self.steps, at_us: self.now_us, node, kind: event };
         self.trace.record(entry, |_| None);
     }
 
@@ -217,7 +217,7 @@ impl Run {
     ) {
         self.add_to_hash(fingerprint);
 
-        let entry = Note { step: self.steps, at_us: self.now_us, node: Some(node), what: event };
+        let entry = Note { step: self.steps, at_us: self.now_us, node: Some(node), kind: event };
         self.trace.record(entry, describe_payload);
     }
 

@@ -132,7 +132,7 @@ fn misdirected_write_counts_as_one_fault() {
     let mut world = start_world(plan, Rates::none().with(FaultKind::Misdirection, 500_000));
     run_for(&mut world, 3 * SECOND_US);
     assert!(world.hosts.iter().any(|host| host.last_crash_or_pause_us > 0));
-    let injected = world.schedule().faults().len() as u64;
+    let injected = world.schedule().faults.len() as u64;
     assert_eq!(world.coverage().fault_count(FaultKind::Misdirection), injected);
 }
 

@@ -198,11 +198,7 @@ impl Database {
     ///
     /// # Errors
     /// The same as for [`Database::open_table`].
-    pub async fn find_table(&self, options: &TableOptions) -> Result<Option<Table>> {
-        self.find_table_with(options, None).await
-    }
-
-    pub(crate) async fn find_table_with(
+    pub(crate) async fn find_table(
         &self,
         options: &TableOptions,
         versions: Option<&Versions>,

@@ -60,7 +60,11 @@ impl SessionSigner {
             return Err(error.with_outcome(Outcome::Unknown));
         }
         // Clients do not report which writes they have finished, so keep a fixed number of results.
-        Ok(SessionStamp { session, seq, low: seq.saturating_sub(SERVER_REQUEST_IDS_MAX - 1) })
+        Ok(SessionStamp {
+            session,
+            seq,
+            min_retry_seq: seq.saturating_sub(SERVER_REQUEST_IDS_MAX - 1),
+        })
     }
 
     fn signature(

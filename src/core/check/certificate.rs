@@ -86,8 +86,8 @@ fn check_completeness(history: &History, order: &[Step]) -> Result<(), String> {
 /// Returns the log position of a call or of maintenance work, or None if it was not recorded.
 fn log_position(history: &History, step: Step) -> Option<LogPosition> {
     match step {
-        Step::Call(index) => history.calls.get(index as usize)?.label,
-        Step::Upkeep(index) => Some(history.upkeep.get(index as usize)?.label),
+        Step::Call(index) => history.calls.get(index as usize)?.log_position,
+        Step::Upkeep(index) => Some(history.maintenance.get(index as usize)?.log_position),
     }
 }
 
@@ -115,7 +115,9 @@ impl Verifier<'_> {
         let previous_revision = self.model.revision();
         match step {
             Step::Call(index) => self.verify_call(&history.calls[index as usize], log_time)?,
-            Step::Upkeep(index) => self.execute_maintenance(&history.upkeep[index as usize])?,
+            Step::Upkeep(index) => {
+                self.execute_maintenance(&history.maintenance[index as usize])?
+            }
         }
 
         // Compare the epochs only now, because the step may be a restore, which changes the epoch.
@@ -145,7 +147,7 @@ impl Verifier<'_> {
 
     /// Applies an expiry or a restore from a backup to the model.
     fn execute_maintenance(&mut self, maintenance: &Maintenance) -> Result<(), String> {
-        let LogPosition { log_time, epoch, .. } = maintenance.label;
+        let LogPosition { log_time, epoch, .. } = maintenance.log_position;
         match maintenance.work {
             MaintenanceKind::Advance => {
                 self.model.remove_expired(log_time);

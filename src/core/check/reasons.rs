@@ -76,7 +76,7 @@ pub fn reasons(calls: &[Call]) -> Vec<String> {
             reasons
                 .push(format!("call {} and call {id} overlap, so either can come first", other.id));
         }
-        let index = |call: &Call| call.label.map(|label| (label.epoch, label.index));
+        let index = |call: &Call| call.log_position.map(|label| (label.epoch, label.index));
         for other in earlier.iter().rev().filter(|other| precedes(other, call)).take(1) {
             if let (Some((epoch, own)), Some((other_epoch, later))) = (index(call), index(other))
                 && epoch == other_epoch

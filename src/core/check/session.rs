@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 
 use crate::core::types::limits::{CLIENT_SESSIONS_MAX, SESSION_REPLIES_MAX, limit};
 
-
 /// The unique name of a session: the store's epoch and the log index at which it was opened.
 pub type SessionName = (u64, u64);
 

@@ -150,7 +150,7 @@ impl Exchange {
     pub fn expects(&self, response: &ExchangeResponse) -> bool {
         response.exchange == self.id
             && response.step == self.request_number
-            && response.server_report().from.member == self.server
+            && response.server_report.from.member == self.server
     }
 
     /// Returns true if a write in `writes_to_skip` is missing here, although the server has it.
@@ -343,7 +343,7 @@ impl Exchange {
 
 impl ServerState {
     const fn received_writes(&self) -> &WriteIdSet {
-        self.report.received_writes()
+        &self.report.received_writes
     }
 
     fn has_lost_data_since(&self, earlier: &Self) -> bool {
@@ -382,14 +382,14 @@ impl ExchangeResponse {
             step: request_id.request_number,
 
             // Our own state as the server: which writes we have, and the time on our clock.
-            image: server_report,
-            time: server_clock_time,
+            server_report,
+            server_clock_time,
 
             // Which tombstones we have garbage-collected, and how many.
             collected: dropped_tombstones.highest_counters,
             dropped: dropped_tombstones.count,
 
-            reply: requested_data,
+            requested_data,
         }
     }
 
@@ -403,7 +403,11 @@ impl ExchangeResponse {
 /// Splits a response into the state of its sender (the server) and the requested data.
 fn split_response(response: ExchangeResponse) -> (ServerState, ExchangeData) {
     let ExchangeResponse {
-        image: report, collected: highest_counters, dropped: count, reply, ..
+        server_report: report,
+        collected: highest_counters,
+        dropped: count,
+        requested_data: reply,
+        ..
     } = response;
     let dropped_tombstones = DroppedTombstones { highest_counters, count };
     (ServerState { report, dropped_tombstones }, reply)
@@ -419,7 +423,7 @@ pub(super) fn respond(
 ) -> ExchangeResponse {
     // Another replica, the requester, is catching up with us. Look up the data that it asks for.
     let request_id = RequestId::new(requester, &request);
-    let requested_data = match request.into_query() {
+    let requested_data = match request.query {
         // It wants the next chunk of our entries, without the writes that it already knows.
         ExchangeQuery::Entries { known: known_writes, after: after_key } => {
             next_chunk(own_state, &known_writes, after_key.as_ref(), chunk_bytes)

@@ -20,11 +20,11 @@ pub struct Envelope {
     /// Epoch (version number) of the sender's member list.
     ///
     /// The receiver ignores the message if its own list has another epoch.
-    pub epoch: u64,
+    pub member_list_version: u64,
     /// Id of the member that receives the message.
     pub to: MemberId,
     /// Time at which the message was sent, on the sender's wall clock.
-    pub wall: UnixMillis,
+    pub sender_wall_clock: UnixMillis,
     /// Content of the message.
     pub body: Body,
 }
@@ -56,7 +56,7 @@ pub struct ReplicaReport {
     pub from: Author,
     /// Ids of all writes that the sender's data covers: every write that the sender has received,
     /// even if a later write has overwritten it.
-    pub coverage: WriteIdSet,
+    pub received_writes: WriteIdSet,
     /// Latest incarnation number that the sender knows for each member.
     ///
     /// A member's incarnation number grows each time the member restarts after losing data.
@@ -64,9 +64,9 @@ pub struct ReplicaReport {
     /// True if the sender has joined the cluster, and serves clients.
     pub has_joined: bool,
     /// True if the sender has caught up with every other member since it last lost its data.
-    pub is_whole: bool,
+    pub has_exchanged_with_all: bool,
     /// Hash of the sender's values that never expire. Replicas compare it to detect divergence.
-    pub lasting: u128,
+    pub permanent_values_hash: u128,
 }
 
 /// Message with a hash of a replica's writes, so that a peer can cheaply check if it is in sync.
@@ -79,9 +79,9 @@ pub struct Summary {
     /// The hash also changes when the sender learns that a member has restarted without its data.
     pub hash: u128,
     /// True if the sender has caught up with every other member since it last lost its data.
-    pub is_whole: bool,
+    pub has_exchanged_with_all: bool,
     /// Hash of the sender's values that never expire. Replicas compare it to detect divergence.
-    pub lasting: u128,
+    pub permanent_values_hash: u128,
 }
 
 /// A new write that a replica pushes to other replicas.
@@ -115,7 +115,7 @@ pub struct ExchangeRequest {
     /// Position of this request in its series of requests: step 0, step 1, and so on.
     pub step: u64,
     /// Query that says which data the sender wants from the receiver.
-    pub question: ExchangeQuery,
+    pub query: ExchangeQuery,
 }
 
 /// Identifies a request for missing entries, so that its response can refer to it.
@@ -153,9 +153,9 @@ pub struct ExchangeResponse {
     /// Step number of the request that is being answered, copied from that request.
     pub step: u64,
     /// Report in which the responding replica lists the ids of all writes that it has.
-    pub image: ReplicaReport,
+    pub server_report: ReplicaReport,
     /// Current time on the responding replica's clock. None of its stored writes is later.
-    pub time: HybridTime,
+    pub server_clock_time: HybridTime,
     /// Describes which tombstones the responding replica has garbage-collected.
     ///
     /// For example, `A: 7` means that replica A's write 7 left a tombstone that is now gone, and
@@ -167,7 +167,7 @@ pub struct ExchangeResponse {
     /// requester may never learn of a delete.
     pub dropped: u64,
     /// Data that the request asked for.
-    pub reply: ExchangeData,
+    pub requested_data: ExchangeData,
 }
 
 /// Data that a replica returns to a peer that is catching up with it.
@@ -184,16 +184,6 @@ pub enum ExchangeData {
     Nodes(Vec<(TriePath, TrieNode)>),
 }
 
-impl Envelope {
-    pub(super) const fn member_list_version(&self) -> u64 {
-        self.epoch
-    }
-
-    pub(super) const fn sender_wall_clock(&self) -> UnixMillis {
-        self.wall
-    }
-}
-
 impl ReplicaReport {
     pub(super) const fn new(
         sender: Author,
@@ -206,25 +196,12 @@ impl ReplicaReport {
         // A replica sends this report to show its peers how up to date it is.
         Self {
             from: sender,
-            coverage: received_writes,
+            received_writes,
             incarnations,
             has_joined,
-            is_whole: has_exchanged_with_all,
-            // Permanent ("lasting") values are the values without a TTL.
-            lasting: permanent_values_hash,
+            has_exchanged_with_all,
+            permanent_values_hash,
         }
-    }
-
-    pub(super) const fn received_writes(&self) -> &WriteIdSet {
-        &self.coverage
-    }
-
-    pub(super) const fn has_exchanged_with_all(&self) -> bool {
-        self.is_whole
-    }
-
-    pub(super) const fn permanent_values_hash(&self) -> u128 {
-        self.lasting
     }
 }
 
@@ -234,9 +211,7 @@ impl Summary {
         has_exchanged_with_all: bool,
         permanent_values_hash: u128,
     ) -> Self {
-        // The field names are public API and can't change. A replica is "whole" once it has
-        // exchanged data with all other members, and "lasting" values are permanent (have no TTL).
-        Self { hash: writes_hash, is_whole: has_exchanged_with_all, lasting: permanent_values_hash }
+        Self { hash: writes_hash, has_exchanged_with_all, permanent_values_hash }
     }
 
     /// Expands a peer's summary (a hash of its write ids) into a report that lists those ids.
@@ -247,7 +222,12 @@ impl Summary {
         sender: Author,
         own_report: ReplicaReport,
     ) -> ReplicaReport {
-        ReplicaReport { from: sender, is_whole: self.is_whole, lasting: self.lasting, ..own_report }
+        ReplicaReport {
+            from: sender,
+            has_exchanged_with_all: self.has_exchanged_with_all,
+            permanent_values_hash: self.permanent_values_hash,
+            ..own_report
+        }
     }
 }
 
@@ -264,11 +244,7 @@ impl ExchangeRequest {
         request_number: u64,
         query: ExchangeQuery,
     ) -> Self {
-        Self { exchange, step: request_number, question: query }
-    }
-
-    pub(super) fn into_query(self) -> ExchangeQuery {
-        self.question
+        Self { exchange, step: request_number, query }
     }
 }
 
@@ -289,24 +265,12 @@ impl ExchangeResponse {
     }
 
     pub(super) fn is_from(&self, sender: Author) -> bool {
-        self.server_report().from == sender
-    }
-
-    pub(super) const fn server_clock_time(&self) -> HybridTime {
-        self.time
-    }
-
-    pub(super) const fn requested_data(&self) -> &ExchangeData {
-        &self.reply
-    }
-
-    pub(super) const fn server_report(&self) -> &ReplicaReport {
-        &self.image
+        self.server_report.from == sender
     }
 
     /// Returns the entries in the response, or an empty slice for other kinds of responses.
     pub(super) fn entries(&self) -> &[Entry] {
-        match &self.reply {
+        match &self.requested_data {
             ExchangeData::Entries { entries, .. } => entries,
             ExchangeData::Nodes(_) => &[],
         }
@@ -315,6 +279,6 @@ impl ExchangeResponse {
     /// Returns the latest time in this response: its sender's clock, or an entry's timestamp.
     pub(super) fn latest_time(&self) -> HybridTime {
         let entry_times = self.entries().iter().map(|entry| entry.stamp().time);
-        entry_times.fold(self.time, HybridTime::max)
+        entry_times.fold(self.server_clock_time, HybridTime::max)
     }
 }

@@ -98,4 +98,3 @@ pub use trie::{FANOUT, Trie, TrieNode, TriePath};
 pub use trie_comparison::TrieComparison;
 pub use view::VisibleValue;
 pub use write_id_set::WriteIdSet;
-

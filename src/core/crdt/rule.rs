@@ -284,7 +284,7 @@ impl ReplicaState {
 
     fn record_caught_up_with(&mut self, server_report: &ReplicaReport) {
         // We now have every write that the server had, which may be enough to join the cluster.
-        self.received_writes.insert_all(server_report.received_writes());
+        self.received_writes.insert_all(&server_report.received_writes);
         if !self.has_joined {
             self.try_to_join(server_report);
         }
@@ -312,9 +312,9 @@ impl ReplicaState {
     /// Records which writes the sender of a report has received.
     pub fn record_reported_writes(&mut self, report: &ReplicaReport) {
         // Ignore the report while its sender is still catching up after a restart.
-        if report.has_joined && report.has_exchanged_with_all() {
+        if report.has_joined && report.has_exchanged_with_all {
             let reported_writes = self.reported_writes.entry(report.from.member).or_default();
-            reported_writes.insert_all(report.received_writes());
+            reported_writes.insert_all(&report.received_writes);
         }
     }
 

@@ -92,11 +92,11 @@ impl Envelope {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::new();
-        let UnixMillis(sent_at_ms) = self.sender_wall_clock();
+        let UnixMillis(sent_at_ms) = self.sender_wall_clock;
 
         // Every message starts with the same header, which the body follows.
         self.from.encode(&mut writer);
-        writer.unsigned(self.member_list_version());
+        writer.unsigned(self.member_list_version);
         self.to.encode(&mut writer);
         writer.unsigned(sent_at_ms);
 
@@ -117,7 +117,7 @@ impl Envelope {
         let body = Body::decode(&mut reader)?;
         // Reject trailing bytes, so that each message has exactly one encoding.
         reader.finish("the end of the message")?;
-        Ok(Self { from, epoch: member_list_epoch, to, wall: sender_wall_clock, body })
+        Ok(Self { from, member_list_version: member_list_epoch, to, sender_wall_clock, body })
     }
 }
 
@@ -186,13 +186,12 @@ impl PushedWrite {
 impl ReplicaReport {
     fn encode(&self, writer: &mut Writer) {
         self.from.encode(writer);
-        self.received_writes().encode(writer);
+        self.received_writes.encode(writer);
         encode_incarnations(writer, &self.incarnations);
         let joined_flag = if self.has_joined { JOINED_FLAG } else { 0 };
-        let exchanged_flag =
-            if self.has_exchanged_with_all() { EXCHANGED_WITH_ALL_FLAG } else { 0 };
+        let exchanged_flag = if self.has_exchanged_with_all { EXCHANGED_WITH_ALL_FLAG } else { 0 };
         writer.byte(joined_flag | exchanged_flag);
-        encode_hash(writer, self.permanent_values_hash());
+        encode_hash(writer, self.permanent_values_hash);
     }
 
     fn decode(reader: &mut Reader) -> DecodeResult<Self> {
@@ -227,7 +226,7 @@ impl ReplicaReport {
 
 impl Summary {
     fn encode(&self, writer: &mut Writer) {
-        let Self { hash, is_whole: has_exchanged_with_all, lasting: permanent_values_hash } = *self;
+        let Self { hash, has_exchanged_with_all, permanent_values_hash } = *self;
         encode_hash(writer, hash);
         writer.byte(u8::from(has_exchanged_with_all));
         encode_hash(writer, permanent_values_hash);
@@ -246,14 +245,14 @@ impl ExchangeRequest {
     fn encode(&self, writer: &mut Writer) {
         self.exchange.encode(writer);
         writer.unsigned(self.step);
-        self.question.encode(writer);
+        self.query.encode(writer);
     }
 
     fn decode(reader: &mut Reader) -> DecodeResult<Self> {
         let exchange = ExchangeId::decode(reader)?;
         let step = reader.unsigned("a step")?;
         let question = ExchangeQuery::decode(reader)?;
-        Ok(Self { exchange, step, question })
+        Ok(Self { exchange, step, query: question })
     }
 }
 
@@ -297,10 +296,10 @@ impl ExchangeResponse {
         self.request_id().encode(writer);
 
         // Encode the responding server's state, then the data.
-        self.server_report().encode(writer);
-        self.server_clock_time().encode(writer);
+        self.server_report.encode(writer);
+        self.server_clock_time.encode(writer);
         self.dropped_tombstones().encode(writer);
-        self.requested_data().encode(writer);
+        self.requested_data.encode(writer);
     }
 
     fn decode(reader: &mut Reader) -> DecodeResult<Self> {

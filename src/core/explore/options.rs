@@ -44,7 +44,11 @@ impl Options {
             preemptions: count("preemptions", preemptions)?,
             without,
         };
-        Ok(Self { bounds, rules: Rules::default(), replay: replay.map(parse_schedule).transpose()? })
+        Ok(Self {
+            bounds,
+            rules: Rules::default(),
+            replay: replay.map(parse_schedule).transpose()?,
+        })
     }
 
     /// Sets the longest time of a call and of a pause, in seconds. Both may be infinite.

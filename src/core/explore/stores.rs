@@ -424,8 +424,7 @@ impl Stores {
         };
         // A watch sees the deadline of this write. The entry then stays, as if the holder renewed it.
         self.set_deadline(store, key, None);
-        let passes_on = !keep_after_crash
-            && self.models[store].lone_folder.is_some();
+        let passes_on = !keep_after_crash && self.models[store].lone_folder.is_some();
         self.locks.push(Lock {
             store,
             key: key.clone(),

@@ -93,8 +93,8 @@ impl Contacts {
                     self.chunks_served += 1;
                 }
             }
-            Body::Answer(answer) if answer.image.has_joined => {
-                self.record_writes(sender, &answer.image.coverage);
+            Body::Answer(answer) if answer.server_report.has_joined => {
+                self.record_writes(sender, &answer.server_report.received_writes);
             }
             Body::Answer(_) => _ = contact.has_joined.get_or_insert(false),
             // Only a replica that has joined sends the other kinds.
@@ -109,7 +109,7 @@ impl Contacts {
     /// Records a reply, and returns true if it is a copy of a long answer that has only just left.
     pub fn repeats_long_answer(&mut self, reply: &Envelope) -> bool {
         if let Body::Answer(answer) = &reply.body
-            && let ExchangeData::Entries { entries, .. } = &answer.reply
+            && let ExchangeData::Entries { entries, .. } = &answer.requested_data
             && entries.iter().map(|it| it.size()).sum::<usize>() >= LONG_ANSWER_BYTES
             && let Some(contact) = self.by_member.get_mut(&reply.to)
         {

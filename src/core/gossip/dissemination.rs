@@ -125,7 +125,7 @@ impl Disseminator {
         // Some messages list the ids of all the sender's writes. We use that list to measure the
         // replication lag, and to fetch any writes that we lack.
         let is_behind_sender = result.is_behind;
-        if let Some(sender_writes) = result.into_sender_writes() {
+        if let Some(sender_writes) = result.sender_writes {
             self.track_lag(sender, &sender_writes, now_ms);
             self.contacts.record_writes(sender, &sender_writes);
             if is_behind_sender {

@@ -198,9 +198,9 @@ mod tests {
         for kind in KINDS {
             let options = StartOptions {
                 member,
-                number,
+                restart_counter: number,
                 members: members.clone(),
-                reserved: UnixMillis(0),
+                saved_timestamp_limit: UnixMillis(0),
                 is_durable: has_disk && kind == ReplicaKind::Durable,
                 options: Options::default(),
             };

@@ -65,6 +65,5 @@ pub use peer::Peer;
 #[cfg(feature = "node")]
 pub(crate) use removal::Verdict;
 
-
 /// Number of members to which a replica sends a new write, or a list of recent write ids.
 const FANOUT: usize = 3;

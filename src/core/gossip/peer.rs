@@ -57,7 +57,7 @@ pub struct Peer {
     /// Address at which other nodes reach this one.
     pub address: Arc<str>,
     /// Data that the node publishes about itself. Gossip passes it on without interpreting it.
-    pub about: Bytes,
+    pub metadata: Bytes,
 }
 
 impl Peer {
@@ -72,18 +72,19 @@ impl Peer {
         assert_ne!(id, UNKNOWN_ID, "a node has an id greater than 0");
         assert!(address.len() <= GOSSIP_ADDRESS_BYTES_MAX, "the address is within its limit");
         assert!(metadata.len() <= GOSSIP_METADATA_BYTES_MAX, "the metadata is within its limit");
-        Self { id, start: start_number, renewal: 0, address: address.into(), about: metadata }
-    }
-
-    /// Returns the metadata that the node publishes about itself.
-    pub(crate) const fn metadata(&self) -> &Bytes {
-        &self.about
+        Self { id, start: start_number, renewal: 0, address: address.into(), metadata }
     }
 
     /// Returns a placeholder identity for a node that is known only by its address.
     pub(super) fn from_address(address: &str) -> Self {
         // We don't know the node's id, counters or metadata, so we leave them zero or empty.
-        Self { id: UNKNOWN_ID, start: 0, renewal: 0, address: address.into(), about: Bytes::new() }
+        Self {
+            id: UNKNOWN_ID,
+            start: 0,
+            renewal: 0,
+            address: address.into(),
+            metadata: Bytes::new(),
+        }
     }
 
     fn write(&self, writer: &mut Writer) {
@@ -91,7 +92,7 @@ impl Peer {
         writer.unsigned(self.start);
         writer.unsigned(self.renewal);
         writer.bytes(self.address.as_bytes());
-        writer.bytes(self.metadata());
+        writer.bytes(&self.metadata);
     }
 
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
@@ -108,7 +109,7 @@ impl Peer {
         }
         let address = std::str::from_utf8(&address).map_err(|_| reader.expected("an address"))?;
 
-        Ok(Self { id, start, renewal, address: address.into(), about: metadata })
+        Ok(Self { id, start, renewal, address: address.into(), metadata })
     }
 }
 

@@ -71,9 +71,9 @@ mod tests {
         let member = MemberId(1);
         let start = StartOptions {
             member,
-            number: 1,
+            restart_counter: 1,
             members: MemberList { epoch: 1, members: [member].into() },
-            reserved: UnixMillis(0),
+            saved_timestamp_limit: UnixMillis(0),
             is_durable: kind == ReplicaKind::Durable,
             options: Options::default(),
         };

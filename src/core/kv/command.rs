@@ -194,12 +194,6 @@ pub struct SessionId {
     pub index: u64,
 }
 
-impl SessionId {
-    pub(super) const fn opened_at_index(self) -> u64 {
-        self.index
-    }
-}
-
 impl fmt::Debug for SessionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}@{}", self.epoch, self.index)
@@ -217,14 +211,7 @@ pub struct SessionStamp {
     ///
     /// The state machine caches the result of each command for retries. It can drop the results
     /// below this number.
-    pub low: u64,
-}
-
-impl SessionStamp {
-    /// Returns the lowest sequence number that the client may still retry.
-    pub(super) const fn min_retry_seq(self) -> u64 {
-        self.low
-    }
+    pub min_retry_seq: u64,
 }
 
 /// Log index and time at which a command was executed.

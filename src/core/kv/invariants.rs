@@ -147,7 +147,7 @@ impl StateMachine {
     ) -> Validation {
         // A command sent in the parent session has opened the child session. So the child must
         // date from the parent's lifetime, which began after the last restore from a backup.
-        let opened_at = child_id.opened_at_index();
+        let opened_at = child_id.index;
         let is_during_parent = is_index_during_session(opened_at, parent_id, parent);
         let is_after_last_restore = child_id.epoch == self.epoch;
         require(
@@ -291,21 +291,21 @@ impl StateMachine {
 /// Checks that a client session's last command, if it has one, comes after the session was opened.
 fn check_last_use(id: SessionId, session: &ClientSession) -> Validation {
     // If the client hasn't sent a command in this session yet, there is no last use to check.
-    let is_unused = *session == ClientSession::opened_at(id.opened_at_index());
+    let is_unused = *session == ClientSession::opened_at(id.index);
     if is_unused {
         return Ok(());
     }
 
     // Otherwise, the last command must have a higher log index than the one that opened the
     // session.
-    let was_used_later = session.last_used_index > id.opened_at_index();
+    let was_used_later = session.last_used_index > id.index;
     require(was_used_later, InvalidSnapshot::should_have("a session used after it was opened"))
 }
 
 /// Returns true if a Raft log index lies between a client session's opening (exclusive) and its
 /// last command (inclusive).
 const fn is_index_during_session(index: u64, id: SessionId, session: &ClientSession) -> bool {
-    id.opened_at_index() < index && index <= session.last_used_index
+    id.index < index && index <= session.last_used_index
 }
 
 fn require(is_valid: bool, error: InvalidSnapshot) -> Validation {

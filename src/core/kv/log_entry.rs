@@ -167,14 +167,14 @@ fn read_command(reader: &mut Reader) -> Decoded<Command> {
 fn encode_session_stamp(writer: &mut Writer, stamp: SessionStamp) {
     encode_session_id(writer, stamp.session);
     writer.unsigned(stamp.seq);
-    writer.unsigned(stamp.min_retry_seq());
+    writer.unsigned(stamp.min_retry_seq);
 }
 
 fn decode_session_stamp(reader: &mut Reader) -> Decoded<SessionStamp> {
     Ok(SessionStamp {
         session: decode_session_id(reader)?,
         seq: reader.unsigned("a sequence number")?,
-        low: reader.unsigned("a lowest sequence number")?,
+        min_retry_seq: reader.unsigned("a lowest sequence number")?,
     })
 }
 
@@ -332,9 +332,9 @@ mod tests {
     }
 
     fn command_in_client_session(action: Action) -> Command {
-        // The client sends its command number 3. `low` is the lowest number it may still retry.
+        // The client sends its command number 3.
         let session = SessionId { epoch: 1, index: 2 };
-        Command { session: Some(SessionStamp { session, seq: 3, low: 1 }), action }
+        Command { session: Some(SessionStamp { session, seq: 3, min_retry_seq: 1 }), action }
     }
 
     fn sample_commands() -> Vec<Command> {

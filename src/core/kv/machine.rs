@@ -117,7 +117,7 @@ impl StateMachine {
     fn execute_once(&mut self, index: u64, session: SessionStamp, action: &Action) -> ApplyResult {
         // Earlier releases removed shapes before the switch, so two copies of a write may differ in them.
         let writes_hash = self.switched_at.map(|switched_at| {
-            let compares_shapes = session.session.opened_at_index() > switched_at;
+            let compares_shapes = session.session.index > switched_at;
             WritesHash::new(action.writes(), compares_shapes)
         });
         match self.sessions.admit(index, session) {

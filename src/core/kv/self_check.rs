@@ -102,7 +102,8 @@ mod tests {
         assert_eq!(broken_by(|| machine.history.push(change)), Some(&history::HISTORY_HAS_NO_GAP));
 
         machine.apply(1, UnixMillis(1), &Command::new(Action::OpenSession));
-        let stamp = SessionStamp { session: SessionId { epoch: 1, index: 1 }, seq: 0, low: 0 };
+        let stamp =
+            SessionStamp { session: SessionId { epoch: 1, index: 1 }, seq: 0, min_retry_seq: 0 };
         let command = Command { session: Some(stamp), action: Action::Advance };
         let result = machine.apply(2, UnixMillis(1), &command).reply;
         let execution = Execution { index: 3, log_time: UnixMillis(1) };

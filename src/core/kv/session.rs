@@ -106,7 +106,7 @@ impl Sessions {
 
         // A delayed command may carry an outdated `min_retry_seq`, so keep the highest one.
         session.last_used_index = log_index;
-        session.min_retry_seq = session.min_retry_seq.max(stamp.min_retry_seq());
+        session.min_retry_seq = session.min_retry_seq.max(stamp.min_retry_seq);
         while let Some((seq, cached)) = session.pop_obsolete_result() {
             self.digest.remove_hash(result_hash(session_id, seq, &cached));
         }

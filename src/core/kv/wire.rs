@@ -44,7 +44,6 @@ pub(crate) const OLDEST_PEER_FORMAT: u8 = 4;
 /// Newest format version that this release knows.
 pub const NEWEST_FORMAT: u8 = 4;
 
-
 const RESULT_WRITTEN: u8 = 0;
 const RESULT_TRANSACTED: u8 = 1;
 const RESULT_ADVANCED: u8 = 2;

@@ -42,7 +42,6 @@ pub use arguments::{Cursor, Expiry, PutOptions, Query};
 pub use backend::{Backend, BackendFuture, Batch, Range, Record, Row, is_present, ready};
 pub use memory::Memory;
 
-
 /// Namespaces in a backend. Clones share the backend.
 ///
 /// ```

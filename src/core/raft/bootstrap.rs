@@ -234,7 +234,7 @@ impl Bootstrap {
     pub fn handle_tick(&mut self, now: Now) {
         self.agree_if_possible(now);
         // The other founders may not know this node, but it needs their hellos.
-        let founders = self.identity.bootstrap_agreement().map(|it| it.founders.clone());
+        let founders = self.identity.bootstrap_agreement.as_ref().map(|it| it.founders.clone());
         for founder in founders.into_iter().flatten() {
             if self.peers.members().all(|peer| peer.id != founder.id) {
                 self.handle_peer(founder);
@@ -264,7 +264,7 @@ impl Bootstrap {
     /// peers, the caller gets the messages from [`Bootstrap::poll_transmit`] instead.
     #[must_use]
     pub fn hello(&self, now: Now) -> Hello {
-        let agreement = self.identity.bootstrap_agreement().cloned();
+        let agreement = self.identity.bootstrap_agreement.as_ref().cloned();
         Hello::new(self.own_member.clone(), now.wall, self.is_founder()).with_agreement(agreement)
     }
 
@@ -313,7 +313,7 @@ impl Bootstrap {
     pub fn initial_state(&self) -> Option<(Identity, SnapshotMeta, Bytes)> {
         // A new cluster may start only after all of its founders (its initial members) have
         // accepted the same agreement, which describes the cluster.
-        let agreement = self.identity.bootstrap_agreement()?;
+        let agreement = self.identity.bootstrap_agreement.as_ref()?;
         if !self.have_all_founders_agreed(agreement) {
             return None;
         }
@@ -386,14 +386,14 @@ impl Bootstrap {
     }
 
     fn binding_agreement(&self) -> Option<&BootstrapAgreement> {
-        self.identity.bootstrap_agreement().filter(|agreement| !self.is_void(agreement))
+        self.identity.bootstrap_agreement.as_ref().filter(|agreement| !self.is_void(agreement))
     }
 
     /// Returns true if a founder has shown that this cluster will never start.
     fn is_void(&self, agreement: &BootstrapAgreement) -> bool {
         agreement.founders.iter().filter_map(|it| self.peers.last_hello(it.id)).any(|hello| {
             hello.cluster.is_some_and(|cluster| cluster != agreement.cluster)
-                || hello.agreement().is_some_and(|other| other.cluster > agreement.cluster)
+                || hello.agreement.as_ref().is_some_and(|other| other.cluster > agreement.cluster)
         })
     }
 
@@ -416,10 +416,10 @@ impl Bootstrap {
     ///
     /// Only agreements that list this node as a founding member count.
     fn agreement_from_peers(&self, now: Now) -> Option<BootstrapAgreement> {
-        let own_cluster = self.identity.bootstrap_agreement().map(|own| own.cluster);
+        let own_cluster = self.identity.bootstrap_agreement.as_ref().map(|own| own.cluster);
         self.peers
             .recent_hellos(now)
-            .filter_map(|received| received.hello.agreement())
+            .filter_map(|received| received.hello.agreement.as_ref())
             .filter(|agreement| agreement.founders.contains(&self.own_member))
             .filter(|agreement| Some(agreement.cluster) > own_cluster)
             .max_by_key(|agreement| agreement.cluster)
@@ -440,7 +440,10 @@ impl Bootstrap {
 
         // Only the founder with the lowest id proposes, so that proposals do not compete.
         let has_lowest_id = founders.first() == Some(&self.own_member);
-        if founders.len() < founder_count || !has_lowest_id || self.identity.pledge.is_some() {
+        if founders.len() < founder_count
+            || !has_lowest_id
+            || self.identity.bootstrap_agreement.is_some()
+        {
             return None;
         }
 
@@ -464,7 +467,7 @@ impl Bootstrap {
         // Collect the clocks of the founders, the nodes that form the new cluster. We are one.
         let mut clocks = vec![now.wall];
         for ReceivedHello { hello: message, received_ms } in self.peers.recent_hellos(now) {
-            if message.is_from_founder() {
+            if message.is_from_founder {
                 // The peer's clock has advanced since its message arrived.
                 let age_ms = now.monotonic_ms.saturating_sub(*received_ms);
                 clocks.push(message.wall.after(age_ms));
@@ -481,7 +484,7 @@ impl Bootstrap {
         // has recently sent us a `Hello` message.
         let mut founders = Vec::new();
         for ReceivedHello { hello, .. } in self.peers.recent_hellos(now) {
-            if hello.is_from_founder() {
+            if hello.is_from_founder {
                 founders.push(hello.member.clone());
             }
         }

@@ -95,7 +95,7 @@ impl ClientSession {
         let seq = self.next_seq;
         self.next_seq += 1;
         self.retryable_writes.insert(seq, WriteState::Running);
-        Ok(SessionStamp { session, seq, low: self.lowest_retryable_seq() })
+        Ok(SessionStamp { session, seq, min_retry_seq: self.lowest_retryable_seq() })
     }
 
     fn make_room_for_write(&mut self) -> Result<()> {
@@ -134,7 +134,7 @@ impl ClientSession {
         if !is_current_session || !self.retryable_writes.contains_key(&original.seq) {
             return None;
         }
-        Some(SessionStamp { low: self.lowest_retryable_seq(), ..original })
+        Some(SessionStamp { min_retry_seq: self.lowest_retryable_seq(), ..original })
     }
 
     /// Records that the client is done with a write, and must not send it again. `stamp` identifies
@@ -186,7 +186,7 @@ mod tests {
     }
 
     fn lowest_retryable_seq(write: SessionStamp) -> u64 {
-        write.low
+        write.min_retry_seq
     }
 
     /// Returns the sequence number that a retry of `write` would carry, or None if no retry is

@@ -40,7 +40,7 @@ pub struct Identity {
     ///
     /// The promise is stored so that the node cannot agree to a different cluster after a crash. It
     /// is removed once the cluster exists.
-    pub pledge: Option<BootstrapAgreement>,
+    pub bootstrap_agreement: Option<BootstrapAgreement>,
 }
 
 /// Agreement between nodes to form a new cluster, with its id and its founding members.
@@ -65,18 +65,13 @@ impl Identity {
     /// Creates the identity of a brand-new node, which has no cluster yet. `id` must be random.
     #[must_use]
     pub const fn new(id: RaftId) -> Self {
-        Self { id, start: 0, cluster: None, pledge: None }
-    }
-
-    /// Returns this node's agreement to form a new cluster with its peers, or None if it has none.
-    pub(super) const fn bootstrap_agreement(&self) -> Option<&BootstrapAgreement> {
-        self.pledge.as_ref()
+        Self { id, start: 0, cluster: None, bootstrap_agreement: None }
     }
 
     /// Returns a copy of this identity that also stores the node's pledge (its agreement) to form a
     /// new cluster.
     pub(super) fn with_bootstrap_agreement(&self, agreement: BootstrapAgreement) -> Self {
-        Self { pledge: Some(agreement), ..self.clone() }
+        Self { bootstrap_agreement: Some(agreement), ..self.clone() }
     }
 
     /// Returns a copy of this identity in which the node belongs to `cluster`.
@@ -84,7 +79,7 @@ impl Identity {
     /// The copy drops the node's pledge (its agreement) to form a cluster, which is no longer
     /// needed.
     pub(super) const fn as_member_of(&self, cluster: ClusterId) -> Self {
-        Self { id: self.id, start: self.start, cluster: Some(cluster), pledge: None }
+        Self { id: self.id, start: self.start, cluster: Some(cluster), bootstrap_agreement: None }
     }
 
     /// Encodes this node identity for storage on disk. The encoding is deterministic.
@@ -95,8 +90,9 @@ impl Identity {
         writer.fixed(self.id.0);
         writer.unsigned(self.start);
         writer.optional_with(self.cluster, |writer, cluster| writer.fixed(cluster.0));
-        writer
-            .optional_with(self.bootstrap_agreement(), |writer, agreement| agreement.write(writer));
+        writer.optional_with(self.bootstrap_agreement.as_ref(), |writer, agreement| {
+            agreement.write(writer)
+        });
         writer.finish()
     }
 
@@ -124,7 +120,12 @@ impl Identity {
         // A node that is still forming a cluster also stores its pledge to be part of that cluster.
         let pledge = reader.optional_with("a bootstrap agreement", BootstrapAgreement::read)?;
         reader.finish("the end of the identity")?;
-        Ok(Self { id, start: start_count, cluster: cluster.map(ClusterId), pledge })
+        Ok(Self {
+            id,
+            start: start_count,
+            cluster: cluster.map(ClusterId),
+            bootstrap_agreement: pledge,
+        })
     }
 }
 

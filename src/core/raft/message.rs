@@ -172,11 +172,6 @@ impl SnapshotId {
         Self { index, term, bytes: encoded_snapshot.len() as u64, digest }
     }
 
-    /// Returns the size of the encoded snapshot in bytes.
-    pub(super) const fn snapshot_size(self) -> u64 {
-        self.bytes
-    }
-
     /// Converts this snapshot id to a placeholder `Snapshot` for the raft-rs library.
     ///
     /// The placeholder lists the members in `configuration`, but lacks the snapshot's data.

@@ -112,7 +112,6 @@ pub use state::{first_snapshot, first_snapshot_of};
 #[cfg(feature = "node")]
 pub(crate) use wire::{read_change, write_change};
 
-
 /// Random id of a Raft node, created together with its data directory. Never 0 and never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RaftId(pub u64);

@@ -132,9 +132,9 @@ impl Hello {
         writer.byte(FORMAT_VERSION);
         write_member(&mut writer, &self.member);
         writer.optional_with(self.cluster, |writer, cluster| writer.fixed(cluster.0));
-        writer.optional_with(self.agreement(), |writer, agreement| agreement.write(writer));
+        writer.optional_with(self.agreement.as_ref(), |writer, agreement| agreement.write(writer));
         writer.unsigned(self.wall.0);
-        writer.byte(u8::from(self.is_from_founder()));
+        writer.byte(u8::from(self.is_from_founder));
         writer.finish()
     }
 

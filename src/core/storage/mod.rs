@@ -67,7 +67,6 @@ use files::Files;
 use repair::repair_and_open_wal;
 use wal::Wal;
 
-
 const COMPACTION_HAS_A_SNAPSHOT: Invariant = Invariant {
     name: "a snapshot must cover the compacted entries",
     reason: "the folder would have no copy of them",

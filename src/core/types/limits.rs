@@ -11,7 +11,6 @@
 #[doc(hidden)]
 pub mod simulated;
 
-
 /// Returns the value of a limit. A simulator may have lowered it.
 macro_rules! limit {
     ($name:ident) => {{

@@ -23,7 +23,7 @@ pub struct OperationPosition {
     /// Raft log position that labels the operation in a recorded history.
     ///
     /// It consists of the log index, and the state machine's clock and random id at that index.
-    pub label: LogPosition,
+    pub log_position: LogPosition,
     /// Client session and sequence number of a write. None for a read.
     pub stamp: Option<SessionStamp>,
 }
@@ -34,7 +34,7 @@ impl OperationPosition {
         // is only valid in the epoch in which it was opened, so the write has the session's epoch.
         let epoch = stamp.session.epoch;
         let log_position = LogPosition { index: write.index, log_time: write.log_time, epoch };
-        Self { label: log_position, stamp: Some(stamp) }
+        Self { log_position, stamp: Some(stamp) }
     }
 }
 
@@ -73,7 +73,7 @@ impl ClientObserver for PositionRecorder {
     fn read(&self, position: ReadPosition) {
         let ReadPosition { index, log_time, epoch } = position;
         let label = LogPosition { index, log_time, epoch };
-        self.record(OperationPosition { label, stamp: None });
+        self.record(OperationPosition { log_position: label, stamp: None });
     }
 }
 
@@ -85,7 +85,7 @@ mod tests {
 
     const LOG_POSITION: LogPosition = LogPosition { index: 9, log_time: UnixMillis(5), epoch: 7 };
     const SESSION: SessionId = SessionId { epoch: LOG_POSITION.epoch, index: 3 };
-    const STAMP: SessionStamp = SessionStamp { session: SESSION, seq: 1, low: 1 };
+    const STAMP: SessionStamp = SessionStamp { session: SESSION, seq: 1, min_retry_seq: 1 };
 
     /// Reports a command and its reply to a `PositionRecorder`, and returns what it has recorded.
     fn recorded_position(command: &Command, reply: CommandResult) -> Option<OperationPosition> {
@@ -107,7 +107,10 @@ mod tests {
     fn command_with_a_failed_condition_has_a_position() {
         let position = recorded_position(&command_in_session(), rejected(RejectionReason::Absent));
 
-        assert_eq!(position, Some(OperationPosition { label: LOG_POSITION, stamp: Some(STAMP) }));
+        assert_eq!(
+            position,
+            Some(OperationPosition { log_position: LOG_POSITION, stamp: Some(STAMP) })
+        );
     }
 
     #[test]

@@ -153,10 +153,10 @@ fn write_members(status: &MemberStatus, writer: &mut MetricWriter<'_>) -> fmt::R
     for (id, id_text) in &ids {
         let (id_label, name_label) = (("id", id_text.as_str()), ("name", name_of(status, *id)));
         // Role of the member, and time since it became unreachable, as far as this node knows.
-        let member = status.standings.get(id);
-        let role = member.map_or("learner", |member| member.part.as_str());
+        let member = status.member_states.get(id);
+        let role = member.map_or("learner", |member| member.role.as_str());
         roles.push(([id_label, name_label, ("role", role)], 1));
-        let unreachable_ms = member.and_then(|member| member.away_ms).unwrap_or(0);
+        let unreachable_ms = member.and_then(|member| member.unreachable_ms).unwrap_or(0);
         unreachable.push(([id_label, name_label], to_seconds(unreachable_ms)));
     }
     writer.gauges("member", "Always 1, for each member of the cluster", None, roles)?;
@@ -209,7 +209,7 @@ fn replica_samples(
     crdt: &CrdtStatus,
     value: fn(&ReplicaStatus) -> u64,
 ) -> impl Iterator<Item = ([Label<'_>; 1], u64)> {
-    crdt.spaces.iter().map(move |(space, replica)| ([("space", space.as_str())], value(replica)))
+    crdt.replicas.iter().map(move |(space, replica)| ([("space", space.as_str())], value(replica)))
 }
 
 fn write_replicas(crdt: &CrdtStatus, writer: &mut MetricWriter<'_>) -> fmt::Result {
@@ -233,7 +233,7 @@ fn write_replicas(crdt: &CrdtStatus, writer: &mut MetricWriter<'_>) -> fmt::Resu
     let help = "Writes that were rejected because the clocks differ too much";
     writer.counter("crdt_clock_refusals", help, crdt.clock_refusals)?;
     let help = "Unix time up to which the node may create versions without another disk write";
-    writer.gauge("crdt_reserved", help, Some(Unit::Seconds), crdt.reserved.as_seconds())
+    writer.gauge("crdt_reserved", help, Some(Unit::Seconds), crdt.timestamp_limit.as_seconds())
 }
 
 fn write_tombstones(crdt: &CrdtStatus, writer: &mut MetricWriter<'_>) -> fmt::Result {
@@ -244,7 +244,7 @@ fn write_tombstones(crdt: &CrdtStatus, writer: &mut MetricWriter<'_>) -> fmt::Re
     let help = "Members that prevent the removal of tombstones";
     writer.gauges("crdt_blocking_members", help, None, blocking_counts)?;
     let mut members = Vec::new();
-    for (space, replica) in &crdt.spaces {
+    for (space, replica) in &crdt.replicas {
         let ids = replica.status.blocking.iter();
         members.extend(ids.map(|id| (space.as_str(), format!("{:016x}", id.0))));
     }
@@ -258,7 +258,7 @@ fn write_tombstones(crdt: &CrdtStatus, writer: &mut MetricWriter<'_>) -> fmt::Re
 /// Exports the replication lag between this node's CRDT replicas and those of each other member.
 fn write_lags(crdt: &CrdtStatus, writer: &mut MetricWriter<'_>) -> fmt::Result {
     let mut lags = Vec::new();
-    for (space, replica) in &crdt.spaces {
+    for (space, replica) in &crdt.replicas {
         let members = replica.lags.iter();
         lags.extend(members.map(|(id, lag)| (space.as_str(), format!("{:016x}", id.0), lag)));
     }
@@ -281,7 +281,7 @@ fn write_lags(crdt: &CrdtStatus, writer: &mut MetricWriter<'_>) -> fmt::Result {
 /// Exports the namespaces that are configured as durable on some nodes and as volatile on others.
 fn write_durability_conflicts(crdt: &CrdtStatus, writer: &mut MetricWriter<'_>) -> fmt::Result {
     let flag = |is_set| if is_set { "true" } else { "false" };
-    let conflicts = crdt.disputes.iter().map(|conflict| {
+    let conflicts = crdt.durability_conflicts.iter().map(|conflict| {
         let labels = [
             ("namespace", conflict.keyspace.as_str()),
             ("durable", flag(conflict.durable)),
@@ -294,7 +294,7 @@ fn write_durability_conflicts(crdt: &CrdtStatus, writer: &mut MetricWriter<'_>) 
 }
 
 fn write_gossip(crdt: &CrdtStatus, writer: &mut MetricWriter<'_>) -> fmt::Result {
-    let peers = crdt.sights.iter();
+    let peers = crdt.peers.iter();
     let peers: Vec<_> = peers.map(|peer| (format!("{:016x}", peer.member.0), peer)).collect();
     let up = peers.iter().map(|(id, peer)| {
         ([("id", id.as_str()), ("address", peer.address.as_str())], i64::from(peer.is_up))

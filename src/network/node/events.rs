@@ -208,7 +208,7 @@ impl RaftEvents {
     }
 
     fn warn_once_if_elected_despite_clock_skew(&mut self, status: &Status) {
-        let clocks_disagreed = status.was_elected_while_clocks_disagreed();
+        let clocks_disagreed = status.was_elected_while_clocks_disagreed;
         if clocks_disagreed && !self.has_warned_about_clocks {
             let (node, term) = (&self.name, status.term);
             warn!(target: CLOCK, node, term, "leads although no majority of the clocks agrees");

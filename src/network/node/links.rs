@@ -150,7 +150,7 @@ impl Links {
             connection_timeout: options.connection_timeout(),
             raft_inbox,
             metrics,
-            observer: options.observer().cloned(),
+            observer: options.observer.clone(),
             names: Names::default(),
             slow_links,
             traffic: Traffic::Raft,

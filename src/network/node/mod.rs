@@ -150,7 +150,6 @@ pub(crate) use restore::token_floor;
 pub use restore::{recover_alone, restore_to};
 pub use saved::{SavedMachine, read_machine, read_replica};
 
-
 /// A running node of a cluster. It stops when it is closed or dropped.
 pub struct ClusterNode {
     handle: NodeHandle,
@@ -509,7 +508,7 @@ async fn start_listeners(
     }
 
     let acceptor = Acceptor {
-        observer: options.observer().cloned(),
+        observer: options.observer.clone(),
         secret: network.secret.clone(),
         greeting: greeting(options, identity),
         node: node.clone(),

@@ -31,7 +31,7 @@ pub struct NodeOptions {
     /// Number of nodes that create a new cluster together.
     pub bootstrap_expect: usize,
     /// True if the node may be a founder of a new cluster, false if it only joins an existing one.
-    pub may_found: bool,
+    pub may_create_cluster: bool,
     /// Revision at which a cluster starts if this node founds it alone.
     #[doc(hidden)]
     pub first_revision: u64,
@@ -61,7 +61,7 @@ pub struct NodeOptions {
     /// Options of the storage.
     pub storage: StorageOptions,
     /// Hooks through which a simulator observes the node and injects faults. None in production.
-    pub probe: Option<Arc<dyn NodeObserver>>,
+    pub observer: Option<Arc<dyn NodeObserver>>,
 }
 
 /// Hooks through which a simulator observes a node and injects faults.
@@ -176,7 +176,7 @@ impl NodeOptions {
             monotonic: Arc::new(RuntimeClock { started: Stopwatch::start() }),
             network: None,
             bootstrap_expect: 1, // Number of nodes needed to create the cluster.
-            may_found: true,     // May create a cluster.
+            may_create_cluster: true, // May create a cluster.
             is_eligible: true,   // May vote.
             first_revision: 0,
             failure_domain: None,
@@ -188,18 +188,8 @@ impl NodeOptions {
             namespaces: BTreeMap::new(),
             crdt_snapshot_bytes_min: CRDT_SNAPSHOT_BYTES_MIN,
             storage: StorageOptions::default(),
-            probe: None, // No test or simulator observes the node.
+            observer: None, // No test or simulator observes the node.
         }
-    }
-
-    /// Returns true if the node may create a new cluster, false if it only joins an existing one.
-    pub(super) const fn may_create_cluster(&self) -> bool {
-        self.may_found
-    }
-
-    /// Returns the hooks through which a simulator observes this node, or None in production.
-    pub(super) fn observer(&self) -> Option<&Arc<dyn NodeObserver>> {
-        self.probe.as_ref()
     }
 
     /// Returns the time without an acknowledgement after which a connection counts as dead.

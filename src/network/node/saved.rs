@@ -64,10 +64,10 @@ pub fn read_replica(disk: impl Disk, options: crdt::Options) -> Result<Option<Re
     let start_options = StartOptions {
         member: metadata.member,
         // We only read the replica, so its count of starts does not increase.
-        number: log.incarnation,
+        restart_counter: log.incarnation,
         members: metadata.member_list,
         // Write timestamps up to this time are reserved, and may already be in use.
-        reserved: metadata.reserved_until,
+        saved_timestamp_limit: metadata.reserved_until,
         // Our copy must not write to disk.
         is_durable: false,
         options,

@@ -37,20 +37,18 @@ const MEMBER_ID_BYTES: usize = size_of::<u64>();
 /// Status of a node's CRDT replicas, and of the gossip with its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CrdtStatus {
-    /// Status of each running CRDT replica of the node. A "space" is a kind of replica: durable or
-    /// volatile.
-    pub spaces: BTreeMap<ReplicaKind, ReplicaStatus>,
-    /// This node's latest sighting of each peer that it knows through gossip, ordered by id.
+    /// Status of each running CRDT replica of the node.
+    pub replicas: BTreeMap<ReplicaKind, ReplicaStatus>,
+    /// Each peer that this node knows through gossip, ordered by id.
     ///
     /// Each one holds the peer's address and whether the peer is up.
-    pub sights: Vec<PeerStatus>,
-    /// Namespaces whose durability is in dispute: some nodes configure them as durable, others as
-    /// volatile.
-    pub disputes: Vec<DurabilityConflict>,
+    pub peers: Vec<PeerStatus>,
+    /// Namespaces that some nodes configure as durable, and others as volatile.
+    pub durability_conflicts: Vec<DurabilityConflict>,
     /// Upper bound for the timestamps of this node's writes, saved on disk.
     ///
     /// After a restart, the node's clock starts at this bound, so that no timestamp is used twice.
-    pub reserved: UnixMillis,
+    pub timestamp_limit: UnixMillis,
     /// Number of writes rejected because clocks differ too much.
     pub clock_refusals: u64,
     /// Number of gossip messages that could not be decoded.
@@ -175,32 +173,16 @@ impl PeerStatus {
 }
 
 impl CrdtStatus {
-    pub(crate) const fn replicas(&self) -> &BTreeMap<ReplicaKind, ReplicaStatus> {
-        &self.spaces
-    }
-
-    pub(crate) fn peers(&self) -> &[PeerStatus] {
-        &self.sights
-    }
-
-    pub(crate) fn durability_conflicts(&self) -> &[DurabilityConflict] {
-        &self.disputes
-    }
-
-    pub(crate) const fn timestamp_limit(&self) -> UnixMillis {
-        self.reserved
-    }
-
     pub(super) fn encode_into(&self, writer: &mut Writer) {
         // Encode a node's status report about its CRDT replicas and its gossip peers.
-        write_list(writer, self.replicas(), |writer, (kind, replica)| {
+        write_list(writer, &self.replicas, |writer, (kind, replica)| {
             replica.encode_into(*kind, writer);
         });
-        write_list(writer, self.peers(), |writer, peer| peer.encode_into(writer));
-        write_list(writer, self.durability_conflicts(), write_conflict);
+        write_list(writer, &self.peers, |writer, peer| peer.encode_into(writer));
+        write_list(writer, &self.durability_conflicts, write_conflict);
 
         // After a restart, the node's clock resumes at this limit, so no timestamp is reused.
-        let UnixMillis(timestamp_limit_ms) = self.timestamp_limit();
+        let UnixMillis(timestamp_limit_ms) = self.timestamp_limit;
         writer.unsigned(timestamp_limit_ms);
 
         // Error counters: writes refused for clock skew, and malformed or lost gossip messages.
@@ -214,13 +196,13 @@ impl CrdtStatus {
         let peers = read_peers(reader)?;
         let conflicts = read_conflicts(reader)?;
         Ok(Self {
-            spaces: replicas,
-            sights: peers,
-            disputes: conflicts,
-            reserved: UnixMillis(read_milliseconds(reader)?), // Upper limit for write timestamps.
-            clock_refusals: read_u64(reader)?,                // Writes refused for clock skew.
-            malformed: read_u64(reader)?,                     // Undecodable gossip messages.
-            lost: read_u64(reader)?,                          // Dropped gossip messages.
+            replicas,
+            peers,
+            durability_conflicts: conflicts,
+            timestamp_limit: UnixMillis(read_milliseconds(reader)?), // Upper limit for write timestamps.
+            clock_refusals: read_u64(reader)?, // Writes refused for clock skew.
+            malformed: read_u64(reader)?,      // Undecodable gossip messages.
+            lost: read_u64(reader)?,           // Dropped gossip messages.
         })
     }
 }

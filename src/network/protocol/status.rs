@@ -98,7 +98,7 @@ pub struct MemberStatus {
     pub log_time_ms: u64,
     /// Standing of each cluster member as this node sees it: the member's role, and whether it is
     /// reachable.
-    pub standings: BTreeMap<RaftId, MemberState>,
+    pub member_states: BTreeMap<RaftId, MemberState>,
     /// Description of what a blocked membership change is waiting for, or None if nothing is
     /// blocked.
     ///
@@ -138,9 +138,9 @@ impl MemberStatus {
 /// Role and reachability of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberState {
-    /// Part that the member plays in Raft: voter, standby (a non-voter that may be promoted), or
+    /// Role of the member in Raft: voter, standby (a non-voter that may be promoted), or
     /// learner (never votes).
-    pub part: MemberRole,
+    pub role: MemberRole,
     /// Failure domain of the member, such as its data center. None if it has none, or if this node
     /// does not know it yet.
     pub failure_domain: Option<String>,
@@ -148,7 +148,7 @@ pub struct MemberState {
     ///
     /// On the leader, a member is unreachable if neither Raft nor gossip reaches it. Other nodes
     /// rely on gossip alone.
-    pub away_ms: Option<u64>,
+    pub unreachable_ms: Option<u64>,
 }
 
 impl MemberState {
@@ -157,16 +157,7 @@ impl MemberState {
         failure_domain: Option<String>,
         unreachable_ms: Option<u64>,
     ) -> Self {
-        Self { part: role, failure_domain, away_ms: unreachable_ms }
-    }
-
-    pub(crate) const fn role(&self) -> MemberRole {
-        self.part
-    }
-
-    /// Returns for how long the member has been unreachable, or None if it is reachable.
-    pub(crate) const fn unreachable_ms(&self) -> Option<u64> {
-        self.away_ms
+        Self { role, failure_domain, unreachable_ms }
     }
 }
 
@@ -265,21 +256,20 @@ fn write_member_status(writer: &mut Writer, status: &MemberStatus) {
     writer.unsigned(status.wall_ms);
     writer.unsigned(status.log_time_ms); // The latest timestamp in the applied log.
 
-    let MemberStatus { standings: member_states, waits_for: membership_change_blocker, .. } =
-        status;
+    let MemberStatus { member_states, waits_for: membership_change_blocker, .. } = status;
     write_list(writer, member_states, |writer, (id, state)| write_member_state(writer, *id, state));
     write_optional_text(writer, membership_change_blocker.as_deref());
 }
 
 fn write_member_state(writer: &mut Writer, id: RaftId, state: &MemberState) {
     writer.fixed(id.0);
-    writer.byte(match state.role() {
+    writer.byte(match state.role {
         MemberRole::Voter => MEMBER_VOTER,
         MemberRole::Standby => MEMBER_STANDBY,
         MemberRole::Learner => MEMBER_LEARNER,
     });
     write_optional_text(writer, state.failure_domain.as_deref());
-    writer.optional(state.unreachable_ms());
+    writer.optional(state.unreachable_ms);
 }
 
 fn write_raft_status(writer: &mut Writer, raft: &Status) {
@@ -306,7 +296,7 @@ fn write_raft_status(writer: &mut Writer, raft: &Status) {
         }
     }
 
-    writer.byte(u8::from(raft.clock_unresolved)); // A warning that the voters' clocks disagree.
+    writer.byte(u8::from(raft.was_elected_while_clocks_disagreed)); // A warning that the voters' clocks disagree.
     writer.count(raft.unsynced); // Batches that wait for a disk sync.
     writer.count(raft.waiting); // Client requests that wait for a response.
     writer.byte(u8::from(raft.is_removed));
@@ -339,7 +329,7 @@ fn read_member_status(reader: &mut Reader) -> Decoded<MemberStatus> {
         wall_ms: reader.unsigned("a wall clock")?,
         log_time_ms: reader.unsigned("a log time")?,
 
-        standings: read_member_states(reader)?,
+        member_states: read_member_states(reader)?,
         // The problem that blocks a membership change, if any.
         waits_for: read_optional_text(reader, "a problem")?,
     })
@@ -372,9 +362,9 @@ fn read_raft_status(reader: &mut Reader) -> Decoded<Status> {
         outgoing: read_set(reader, "sorted ids", RaftId::read)?,
         learners: read_set(reader, "sorted ids", RaftId::read)?,
 
-        clock_unresolved: read_flag(reader)?, // A warning that the voters' clocks disagree.
-        unsynced: read_count(reader)?,        // Batches that wait for a disk sync.
-        waiting: read_count(reader)?,         // Client requests that wait for a response.
+        was_elected_while_clocks_disagreed: read_flag(reader)?, // A warning that the voters' clocks disagree.
+        unsynced: read_count(reader)?, // Batches that wait for a disk sync.
+        waiting: read_count(reader)?,  // Client requests that wait for a response.
         is_removed: read_flag(reader)?,
     })
 }

@@ -53,7 +53,7 @@ fn put(name: &str) -> Write {
 /// Returns a command with the stamp of a client session.
 fn in_session(action: Action) -> Command {
     let session = SessionId { epoch: EPOCH, index: 9 };
-    Command { session: Some(SessionStamp { session, seq: 4, low: 3 }), action }
+    Command { session: Some(SessionStamp { session, seq: 4, min_retry_seq: 3 }), action }
 }
 
 /// Returns a state machine with the keys `k`, `l` and `m`. Only `m` has a deadline.
@@ -147,11 +147,7 @@ fn member_state(
     failure_domain: Option<&str>,
     unreachable_ms: Option<u64>,
 ) -> MemberState {
-    MemberState {
-        part: role,
-        failure_domain: failure_domain.map(str::to_owned),
-        away_ms: unreachable_ms,
-    }
+    MemberState { role, failure_domain: failure_domain.map(str::to_owned), unreachable_ms }
 }
 
 /// Returns the status of a leader with one standby.
@@ -169,7 +165,7 @@ fn status() -> NodeStatus {
         voters: [RaftId(0xa1)].into(),
         outgoing: [].into(),
         learners: [RaftId(0xb2)].into(),
-        clock_unresolved: false,
+        was_elected_while_clocks_disagreed: false,
         unsynced: 1,
         waiting: 3,
         is_removed: false,
@@ -183,7 +179,7 @@ fn status() -> NodeStatus {
         entries: 5,
         wall_ms: 1_000,
         log_time_ms: 900,
-        standings: BTreeMap::from([
+        member_states: BTreeMap::from([
             (RaftId(0xa1), member_state(MemberRole::Voter, Some("r1"), None)),
             (RaftId(0xb2), member_state(MemberRole::Standby, None, Some(300))),
         ]),
@@ -214,15 +210,15 @@ fn crdt_status() -> CrdtStatus {
     let member = MemberId(0xb2);
     let address = "h:1".into();
     CrdtStatus {
-        spaces: BTreeMap::from([(ReplicaKind::Durable, replica)]),
-        sights: vec![PeerStatus { member, address, is_up: true, for_ms: 8 }],
-        disputes: vec![DurabilityConflict {
+        replicas: BTreeMap::from([(ReplicaKind::Durable, replica)]),
+        peers: vec![PeerStatus { member, address, is_up: true, for_ms: 8 }],
+        durability_conflicts: vec![DurabilityConflict {
             keyspace: keyspace(),
             durable: true,
             others: [member].into(),
             is_refused: false,
         }],
-        reserved: UnixMillis(1_000),
+        timestamp_limit: UnixMillis(1_000),
         clock_refusals: 7,
         malformed: 9,
         lost: 10,

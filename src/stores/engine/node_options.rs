@@ -30,7 +30,7 @@ pub(super) fn node_options(
     let mut node = NodeOptions {
         network: network_options(options)?,
         bootstrap_expect: raft.bootstrap_expect.max(1),
-        may_found: may_bootstrap_cluster(options),
+        may_create_cluster: may_bootstrap_cluster(options),
         is_eligible: raft.eligible,
         failure_domain: options.failure_domain.clone(),
         voters_max: raft.max_voters,

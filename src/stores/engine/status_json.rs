@@ -52,7 +52,7 @@ fn member_json(address: &str, name: &str, status: &MemberStatus) -> Value {
         "revision": status.revision,
         "entries": status.entries,
         "digest": status.digest,
-        "clock_unresolved": raft.clock_unresolved,
+        "clock_unresolved": raft.was_elected_while_clocks_disagreed,
         "wall_ms": status.wall_ms,
         "log_time_ms": status.log_time_ms,
         "waits_for": status.waits_for,
@@ -66,12 +66,12 @@ pub(crate) fn role_of(status: &MemberStatus) -> &'static str {
     match raft.role {
         _ if raft.is_removed => "removed",
         // No majority of clocks agreed on the time when this leader was elected.
-        Role::Leader if raft.clock_unresolved => "leader (clock unresolved)",
+        Role::Leader if raft.was_elected_while_clocks_disagreed => "leader (clock unresolved)",
         Role::Leader => "leader",
         Role::PreCandidate | Role::Candidate => "candidate",
         Role::Follower if raft.learners.contains(&raft.id) => {
             // A non-voter is either a standby or a plain learner.
-            let assigned_role = status.standings.get(&raft.id).map(|state| state.part);
+            let assigned_role = status.member_states.get(&raft.id).map(|state| state.role);
             assigned_role.map_or("learner", |role| role.as_str())
         }
         Role::Follower if raft.voters.contains(&raft.id) => "follower",
@@ -82,9 +82,9 @@ pub(crate) fn role_of(status: &MemberStatus) -> &'static str {
 fn members_json(status: &MemberStatus) -> Vec<Value> {
     let mut members = Vec::new();
     for member in status.members.values() {
-        let state = status.standings.get(&member.id);
-        let role = state.map(|state| state.part.as_str());
-        let unreachable_ms = state.and_then(|state| state.away_ms);
+        let state = status.member_states.get(&member.id);
+        let role = state.map(|state| state.role.as_str());
+        let unreachable_ms = state.and_then(|state| state.unreachable_ms);
         members.push(json!({
             "id": member.id.to_string(),
             "name": member.name,
@@ -105,15 +105,15 @@ fn add_crdt(object: &mut Value, node: &NodeStatus) {
         object["seen"] = json!([]);
         return;
     };
-    let replicas = crdt.spaces.iter();
+    let replicas = crdt.replicas.iter();
     let replicas = replicas.map(|(space, replica)| (space.as_str(), replica_json(replica)));
     object["replicas"] = replicas.collect();
 
-    object["disputes"] = crdt.disputes.iter().map(durability_conflict_json).collect();
+    object["disputes"] = crdt.durability_conflicts.iter().map(durability_conflict_json).collect();
     // The persisted upper bound of this node's timestamps.
-    object["reserved_ms"] = crdt.reserved.0.into();
+    object["reserved_ms"] = crdt.timestamp_limit.0.into();
     object["clock_refusals"] = crdt.clock_refusals.into();
-    object["seen"] = crdt.sights.iter().map(gossip_peer_json).collect();
+    object["seen"] = crdt.peers.iter().map(gossip_peer_json).collect();
 }
 
 fn durability_conflict_json(conflict: &DurabilityConflict) -> Value {

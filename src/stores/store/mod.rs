@@ -95,7 +95,6 @@ pub use watch::{ChangeSource, NextChange, Watch, WatchQuery};
 #[cfg(feature = "node")]
 pub(crate) use watch_cursor::{WatchCursor, closed_error};
 
-
 /// Result of a write whose outcome was unknown until [`StoreHandle::resolve`] retried it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ResolvedWrite {

@@ -124,24 +124,12 @@ impl SqlStore {
         store.with_table().await
     }
 
-    /// Opens a store like [`SqlStore::open`], but only uses what already exists in the database.
-    ///
-    /// If the table or the database's folder is missing, creating it is left to the first write.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`SqlStore::open`].
-    pub async fn open_existing(
-        database: impl Into<Database>,
-        options: SqlOptions,
-    ) -> Result<Arc<Self>> {
-        Self::new(database.into(), options, None).with_existing_table().await
-    }
-
     pub(crate) async fn with_table(self) -> Result<Arc<Self>> {
         ignore_unreachable(self.table_for_write().await.map(drop))?;
         Ok(Arc::new(self))
     }
 
+    /// Uses only what exists. The first write creates a missing table or folder.
     pub(crate) async fn with_existing_table(mut self) -> Result<Arc<Self>> {
         self.creates_folder = true;
         ignore_unreachable(self.existing_table().await.map(drop))?;
@@ -256,7 +244,7 @@ impl SqlStore {
     /// Makes one attempt to open the table in the database.
     async fn try_open_table(&self, if_missing: IfMissing) -> Result<Option<Table>> {
         if if_missing == IfMissing::ReturnNone {
-            return self.database.find_table_with(&self.options, self.versions.as_ref()).await;
+            return self.database.find_table(&self.options, self.versions.as_ref()).await;
         }
         if self.creates_folder && self.options.create_table {
             self.database.create_folder()?;

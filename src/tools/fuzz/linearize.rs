@@ -30,7 +30,7 @@ pub fn history_of(calls: &[Exchange]) -> History {
         called_at: exchange.sent_us,
         returned_at: Some(exchange.answered_us),
         outcome: exchange.result.clone(),
-        label: None,
+        log_position: None,
     };
     History { calls: (1..).zip(calls).map(as_call).collect(), ..History::default() }
 }

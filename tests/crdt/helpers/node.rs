@@ -66,7 +66,14 @@ fn start(
     is_durable: bool,
 ) -> StartOptions {
     let member = member(number);
-    StartOptions { member, number: start, members, reserved, is_durable, options: OPTIONS }
+    StartOptions {
+        member,
+        restart_counter: start,
+        members,
+        saved_timestamp_limit: reserved,
+        is_durable,
+        options: OPTIONS,
+    }
 }
 
 impl Node {

@@ -367,7 +367,7 @@ impl World {
         is_delete: bool,
     ) -> Result<(), String> {
         let what = if is_delete { "deletes" } else { "puts" };
-        let WriteResult { stamp, dot, deadline, .. } = written;
+        let WriteResult { stamp, write_id: dot, deadline, .. } = written;
         let replica = &self.nodes[one].replica;
         self.trace.push(format!("n{one} {what} {key:?} {stamp:?} {deadline:?}"));
         for before in &self.promises.writes {
@@ -559,7 +559,7 @@ impl World {
         {
             self.mark("a message of an ended incarnation arrives");
         }
-        if envelope.epoch != self.nodes[to].list.epoch {
+        if envelope.member_list_version != self.nodes[to].list.epoch {
             let is_removed = !self.list.members.contains(&envelope.from.member);
             self.mark(if is_removed && self.nodes[to].list == self.list {
                 "a message of a removed member arrives"

@@ -331,7 +331,7 @@ fn an_entry_from_the_future() -> Result<(), String> {
     }
     world.exchange(0, 1)?;
     let other = &world.nodes[1].replica;
-    ensure(!other.received_writes().contains(written.dot), "it was covered")?;
+    ensure(!other.received_writes().contains(written.write_id), "it was covered")?;
     ensure(other.map().is_empty(), "it was merged")?;
     ensure(other.status().from_future == 2, "it was not counted")?;
     world.exchange(0, 1)?;
@@ -399,7 +399,7 @@ fn refused() -> Result<(World, u64, WriteResult), String> {
     world.exchange(0, 1)?;
     let other = &world.nodes[1].replica;
     ensure(other.status().from_future == 1, "it was not refused")?;
-    ensure(!other.received_writes().contains(written.dot), "it was covered")?;
+    ensure(!other.received_writes().contains(written.write_id), "it was covered")?;
     Ok((world, far, written))
 }
 
@@ -423,7 +423,10 @@ fn finish(server: &mut Node, asker: &mut Node, mut next: Option<Envelope>, now: 
     }
 }
 
-fn is_taken(node: &Node, WriteResult { stamp, dot, .. }: WriteResult) -> Result<(), String> {
+fn is_taken(
+    node: &Node,
+    WriteResult { stamp, write_id: dot, .. }: WriteResult,
+) -> Result<(), String> {
     ensure(node.replica.received_writes().contains(dot), "it was not taken in time")?;
     let held = node.replica.map().entry(&key(0)).map(|entry| entry.stamp());
     ensure(held == Some(stamp), "it is covered and not held: lost")

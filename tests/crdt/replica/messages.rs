@@ -103,7 +103,9 @@ fn message_with_the_maximum_counter_is_rejected() {
                 assert!(Envelope::decode(superseding.encode()).is_err());
             }
             Body::Answer(answer) => _ = answer.collected.insert(author, u64::MAX),
-            Body::Digest(image) => _ = image.coverage.insert(WriteId { author, counter: u64::MAX }),
+            Body::Digest(image) => {
+                _ = image.received_writes.insert(WriteId { author, counter: u64::MAX })
+            }
             Body::Ask(_) | Body::Summary(_) | Body::WantDigest => continue,
         }
         let error = Envelope::decode(envelope.encode()).unwrap_err();
@@ -150,7 +152,7 @@ fn encoded_messages_match_the_documented_bytes() {
     let answer = one.handle(ask.clone(), NOW).reply.unwrap();
     let mut nodes = ask.clone();
     let Body::Ask(step) = &mut nodes.body else { panic!("it is one") };
-    step.question = ExchangeQuery::Nodes(TrieComparison::new().next_nodes(other.map().trie(), 1));
+    step.query = ExchangeQuery::Nodes(TrieComparison::new().next_nodes(other.map().trie(), 1));
     let found = one.handle(nodes.clone(), NOW).reply.unwrap();
     for (name, envelope) in [
         ("push", push),

@@ -36,21 +36,21 @@ pub fn mislabel(history: &mut History, dice: &mut Dice) -> Option<&'static str> 
     let position = dice.below(history.calls.len());
     match dice.below(6) {
         0 => {
-            let label = history.calls[position].label.as_mut()?;
+            let label = history.calls[position].log_position.as_mut()?;
             label.index = (label.index + dice.below(5) as u64).saturating_sub(2);
             Some("an index was moved")
         }
         1 => {
-            let label = history.calls[position].label.as_mut()?;
+            let label = history.calls[position].log_position.as_mut()?;
             label.log_time.0 = (label.log_time.0 + dice.below(9) as u64).saturating_sub(4);
             Some("a log time was moved")
         }
         2 => {
-            history.calls[position].label.as_mut()?.epoch += 1;
+            history.calls[position].log_position.as_mut()?.epoch += 1;
             Some("an epoch was changed")
         }
-        3 if !history.upkeep.is_empty() => {
-            history.upkeep.remove(dice.below(history.upkeep.len()));
+        3 if !history.maintenance.is_empty() => {
+            history.maintenance.remove(dice.below(history.maintenance.len()));
             Some("a step of upkeep was lost")
         }
         4 if !history.deliveries.is_empty() => {

@@ -208,7 +208,7 @@ impl Generator {
             called_at: self.clock,
             returned_at: None,
             outcome: CallResult::Unknown,
-            label: None,
+            log_position: None,
         });
         self.clients[client].running = Some((position, false));
     }
@@ -343,7 +343,7 @@ impl Generator {
         self.tell_watches(before);
         let label = LogPosition { index: self.index, log_time: now, epoch: self.spec.epoch() };
         let call = &mut self.history.calls[position];
-        call.label = Some(label);
+        call.log_position = Some(label);
         call.outcome = outcome;
     }
 
@@ -381,7 +381,7 @@ impl Generator {
     fn note(&mut self, work: MaintenanceKind) {
         let log_time = UnixMillis(self.log_clock);
         let label = LogPosition { index: self.index, log_time, epoch: self.spec.epoch() };
-        self.history.upkeep.push(Maintenance { label, work });
+        self.history.maintenance.push(Maintenance { log_position: label, work });
     }
 
     fn tell_watches(&mut self, before: u64) {

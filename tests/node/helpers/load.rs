@@ -300,7 +300,7 @@ impl Worker {
         if let Some(stamp) = place.and_then(|place| place.stamp) {
             recorder.stamp(call, stamp);
         }
-        recorder.end(call, ended, place.map(|OperationPosition { label, .. }| label));
+        recorder.end(call, ended, place.map(|OperationPosition { log_position: label, .. }| label));
     }
 
     fn end_read(&mut self, call: u32, read: Result<Ended, Error>) {

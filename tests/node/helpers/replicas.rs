@@ -117,7 +117,7 @@ pub async fn fail_disk(fault: &str) {
     // After a failed sync the node could still record the failure, so the replica restarts with a
     // new incarnation.
     let figures = node.handle().crdt().status().await.unwrap();
-    let incarnation = figures.spaces[&ReplicaKind::Durable].status.author.incarnation.0;
+    let incarnation = figures.replicas[&ReplicaKind::Durable].status.author.incarnation.0;
     assert_eq!(incarnation, if fault == "sync" { 2 } else { 1 }, "{fault}");
 }
 

@@ -433,7 +433,7 @@ impl Script {
         let [name, seq, low] = parts[..] else { return Err("not SESSION/SEQ/LOW".into()) };
         let unknown = SessionId { epoch: EPOCH, index: 0 };
         let session = self.sessions.get(name).copied().unwrap_or(unknown);
-        Ok(Some(SessionStamp { session, seq: seq.parse()?, low: low.parse()? }))
+        Ok(Some(SessionStamp { session, seq: seq.parse()?, min_retry_seq: low.parse()? }))
     }
 }
 

@@ -154,7 +154,7 @@ pub fn status(name: &str, node: Option<&Node>) -> String {
     for (is_shown, part) in [
         (!status.outgoing.is_empty(), format!(", joint with {}", ids(&status.outgoing))),
         (!status.learners.is_empty(), format!(", learners {}", ids(&status.learners))),
-        (status.clock_unresolved, ", clock unresolved".to_owned()),
+        (status.was_elected_while_clocks_disagreed, ", clock unresolved".to_owned()),
         (status.unsynced > 0, format!(", {} unsynced", status.unsynced)),
         (status.waiting > 0, format!(", {} waiting", status.waiting)),
         (status.is_removed, ", removed".to_owned()),

@@ -146,7 +146,7 @@ fn too_far_ahead() -> Error {
         plimsoll::kv::QualifiedKey::new(&Keyspace::new("a").unwrap(), &Key::new("k").unwrap());
     let write = Write::Delete { key, if_version: None };
     let command = Command {
-        session: Some(SessionStamp { session, seq: SESSION_REPLIES_MAX, low: 0 }),
+        session: Some(SessionStamp { session, seq: SESSION_REPLIES_MAX, min_retry_seq: 0 }),
         action: Action::Write { write, make_room: false },
     };
     match machine.apply(2, Default::default(), &command).reply {

@@ -161,7 +161,7 @@ impl Shared {
             options.crdt_snapshot_bytes_min = 4_096;
             // The ledger knows only the first cluster, so any answer of a second one is found wrong.
             if shared.lock().founder != Some(computer) {
-                options.probe = Some(Arc::new(Observer { shared, computer }));
+                options.observer = Some(Arc::new(Observer { shared, computer }));
             }
         }));
         shared

@@ -194,7 +194,7 @@ impl NodeReplicas {
 
     fn sees_as_alive(&self, member: MemberId) -> bool {
         // The node's status lists each peer that it has seen through gossip, and whether it is up.
-        let CrdtStatus { sights: seen_peers, .. } = &self.status;
+        let CrdtStatus { peers: seen_peers, .. } = &self.status;
         seen_peers.iter().any(|peer| peer.member == member && peer.is_up)
     }
 

@@ -155,7 +155,7 @@ impl Cluster {
             advertise: host.address(),
             join: self.machines.iter().map(|it| it.host.address()).collect(),
         });
-        options.probe = Some(Arc::new(Observer {
+        options.observer = Some(Arc::new(Observer {
             journal: self.journal.clone(),
             disk_delay_us: host.disk_delay_us.clone(),
         }));

@@ -95,7 +95,7 @@ mod tests {
         founder_ids: &[RaftId],
     ) {
         let pledge = agreement_to_start(cluster, founder_ids);
-        let identity = Identity { pledge: Some(pledge), ..Identity::new(node) };
+        let identity = Identity { bootstrap_agreement: Some(pledge), ..Identity::new(node) };
         checker.check_and_record_pledge(&identity).unwrap();
     }
 

@@ -16,7 +16,7 @@ pub(crate) const PLEDGE_DURABLE_BEFORE_SENT: Promise = Promise {
 impl BootstrapChecker {
     pub fn check_hello(&self, hello: &Hello) -> Result<(), Violation> {
         // A pledge is a node's agreement to start a cluster. It must be on disk before it is sent.
-        let Some(sent_pledge) = &hello.pledge else { return Ok(()) };
+        let Some(sent_pledge) = &hello.agreement else { return Ok(()) };
         let sender = hello.member.id;
         let saved_pledge = self.saved_pledges.get(&sender);
         if saved_pledge == Some(sent_pledge) {

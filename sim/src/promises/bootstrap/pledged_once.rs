@@ -18,7 +18,7 @@ impl BootstrapChecker {
     pub fn check_and_record_pledge(&mut self, identity: &Identity) -> Result<(), Violation> {
         // A pledge is a node's durable agreement to start a cluster.
         let previous_pledge = self.saved_pledges.get(&identity.id);
-        let current_pledge = identity.pledge.as_ref();
+        let current_pledge = identity.bootstrap_agreement.as_ref();
         let may_change = previous_pledge.is_none_or(|previous| {
             self.is_void(previous) && current_pledge.is_some_and(|it| it.cluster > previous.cluster)
         });

@@ -28,7 +28,8 @@ impl OpenSessions {
             self.0.open((id.epoch, id.index));
         }
 
-        let Some(SessionStamp { session, seq, low }) = applied.command.session else {
+        let Some(SessionStamp { session, seq, min_retry_seq: low }) = applied.command.session
+        else {
             return Ok(());
         };
         let admission = self.0.admit((session.epoch, session.index), seq, low);

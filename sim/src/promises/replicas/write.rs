@@ -35,7 +35,7 @@ impl Write {
         let awaits_disk_sync = result.record.is_some();
         let state = if awaits_disk_sync { WriteState::Pending } else { WriteState::Stored };
         Self {
-            id: result.dot, // A "dot" is a unique write id.
+            id: result.write_id, // A "dot" is a unique write id.
             key: key.clone(),
             timestamp: result.stamp,
             deadline: result.deadline,

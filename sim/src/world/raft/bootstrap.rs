@@ -74,7 +74,7 @@ impl RaftPart<'_> {
         // Before a restart, the node may have saved a pledge: its final promise to start a cluster
         // with certain members. Check that the pledge is unchanged, and count the rare case.
         self.raft.checker.bootstraps.check_and_record_pledge(&identity)?;
-        let has_pledge = identity.pledge.is_some();
+        let has_pledge = identity.bootstrap_agreement.is_some();
         if has_pledge {
             self.run.coverage.count_situation(Situation::PledgedStart);
         }
@@ -211,7 +211,7 @@ impl RaftPart<'_> {
                     self.run.coverage.count_situation(Situation::FoundersSplit);
                 }
                 let pledged_cluster_id =
-                    identity.pledge.as_ref().map_or(0, |pledge| pledge.cluster.0);
+                    identity.bootstrap_agreement.as_ref().map_or(0, |pledge| pledge.cluster.0);
                 self.run.record_text(Some(index), "has saved its pledge", pledged_cluster_id);
                 self.call_bootstrap_node(index, |protocol, now| protocol.handle_saved(now))
             }
@@ -428,7 +428,7 @@ impl RaftPart<'_> {
     ) {
         let text = if !is_power_lost {
             "is killed before it joins a cluster"
-        } else if identity_on_disk.pledge.is_some() {
+        } else if identity_on_disk.bootstrap_agreement.is_some() {
             "loses power before it joins a cluster; its disk kept a pledge"
         } else {
             "loses power before it joins a cluster; its disk has no pledge"

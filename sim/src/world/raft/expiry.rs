@@ -123,7 +123,7 @@ impl RaftPart<'_> {
     pub(super) fn record_leader_timestamp_lag(&mut self, leader: HostIndex, term: u64) {
         // If a majority of the clocks agree, the new leader adopts their time and has no lag.
         let node = self.hosts[leader].node().expect("the leader is running");
-        let did_clocks_agree = !node.status().clock_unresolved;
+        let did_clocks_agree = !node.status().was_elected_while_clocks_disagreed;
         if did_clocks_agree {
             self.raft.clock_errors.timestamp_lag_us_by_term.insert(term, 0);
             return;

@@ -79,7 +79,7 @@ impl ReplicaPart<'_> {
         // The trace identifies a write by its wall clock time and its replica's write counter. It
         // uses the `Put` event for every write, even a delete.
         let UnixMillis(wall) = result.stamp.time.wall;
-        let counter = result.dot.counter;
+        let counter = result.write_id.counter;
         let is_durable = operation.replica_kind == ReplicaKind::Durable;
         let event = EventKind::Put { is_durable, wall, counter };
 
@@ -138,10 +138,10 @@ impl ReplicaPart<'_> {
 
         // From now on, the replica must keep the write. The dot is the write's unique id.
         let write_checker = &mut self.replicas.write_checkers[operation.replica_kind];
-        write_checker.mark_acknowledged_and_check_kept(host_index, result.dot)?;
+        write_checker.mark_acknowledged_and_check_kept(host_index, result.write_id)?;
 
         // A client must read its own writes, so later reads must not return an older value.
-        let source = ReadSource::Replica(result.dot.author);
+        let source = ReadSource::Replica(result.write_id.author);
         self.replicas.clients.workload.record_seen_write(*operation, source, key, result.stamp);
         Ok(())
     }

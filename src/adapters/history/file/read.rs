@@ -85,7 +85,7 @@ impl Parser {
             let delivery = self.read_delivery(&mut fields)?;
             self.history.deliveries.push(delivery);
         } else if fields.has("upkeep") {
-            self.history.upkeep.push(read_maintenance(&mut fields)?);
+            self.history.maintenance.push(read_maintenance(&mut fields)?);
         } else {
             return Err("the line needs the field id, watch or upkeep".to_owned());
         }
@@ -109,7 +109,7 @@ impl Parser {
             outcome: self.read_call_result(fields, &request)?,
             request,
             command: None,
-            label: None,
+            log_position: None,
         };
 
         // Optional fields: "command" is the id of a write, and "label" is the call's log position.
@@ -117,7 +117,7 @@ impl Parser {
             call.command = Some(Box::new(read_command_id(command)?));
         }
         if let Some(position) = fields.optional_object("label")? {
-            call.label = Some(read_log_position(position)?);
+            call.log_position = Some(read_log_position(position)?);
         }
         Ok(call)
     }
@@ -428,5 +428,5 @@ fn read_maintenance(fields: &mut Fields) -> ParseResult<Maintenance> {
         }
         other => return Err(format!("upkeep must be advance, restore or execute, not {other:?}")),
     };
-    Ok(Maintenance { label: log_position, work })
+    Ok(Maintenance { log_position, work })
 }

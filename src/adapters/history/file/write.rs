@@ -30,7 +30,7 @@ pub fn write(history: &History, writer: &mut impl Write) -> io::Result<()> {
     for delivery in &history.deliveries {
         writeln!(writer, "{}", delivery_json(delivery))?;
     }
-    for maintenance in &history.upkeep {
+    for maintenance in &history.maintenance {
         writeln!(writer, "{}", maintenance_json(maintenance))?;
     }
     Ok(())
@@ -141,7 +141,7 @@ fn call_json(call: &Call) -> Json {
     };
     object
         .with_some("command", call.command.as_deref().map(command_id_json))
-        .with_some("label", call.label.map(log_position_json))
+        .with_some("label", call.log_position.map(log_position_json))
         .into()
 }
 
@@ -256,7 +256,7 @@ fn maintenance_json(maintenance: &Maintenance) -> Json {
             object.with("upkeep", "execute").with("command", command_id_json(&command))
         }
     };
-    object.with("label", log_position_json(maintenance.label)).into()
+    object.with("label", log_position_json(maintenance.log_position)).into()
 }
 
 /// Formats an epoch as hexadecimal text, because many JSON parsers round large numbers.

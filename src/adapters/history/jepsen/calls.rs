@@ -49,7 +49,7 @@ pub(super) fn convert(operations: &[Operation], initial: Option<&Json>) -> Resul
             called_at: operation.invoked_at,
             returned_at: operation.completed_at,
             outcome,
-            label: None,
+            log_position: None,
         });
     }
     if let Some(initial) = initial {
@@ -163,7 +163,7 @@ impl Converter {
             called_at: 0,
             returned_at: Some(0),
             outcome: CallResult::Ok(ReturnValue::Entry(Arc::clone(&written))),
-            label: None,
+            log_position: None,
         }));
         Ok(())
     }

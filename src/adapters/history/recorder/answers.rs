@@ -12,7 +12,6 @@ use crate::core::types::entry::{Entry, Operation, OperationResult, Page};
 use crate::core::types::error::ErrorKind;
 use crate::core::types::keyspace::Keyspace;
 
-
 /// A read time that makes the state machine use its own clock, which no read can precede.
 const AT_MACHINE_TIME: UnixMillis = UnixMillis(0);
 

@@ -26,7 +26,6 @@ use crate::core::raft::AppliedCommand;
 use crate::core::types::entry::{Operation, PutOptions};
 use crate::core::types::keyspace::Keyspace;
 
-
 /// Placeholder client id for writes that are known only from the log.
 const UNKNOWN_CLIENT: u8 = u8::MAX;
 /// Placeholder node id for writes that are known only from the log.
@@ -102,7 +101,7 @@ impl Recorder {
             called_at,
             returned_at: None,
             outcome: CallResult::Unknown,
-            label: None,
+            log_position: None,
         });
         position
     }
@@ -127,7 +126,7 @@ impl Recorder {
         let call = &mut self.history.calls[call as usize];
         call.returned_at = Some(returned_at);
         call.outcome = outcome;
-        call.label = call.label.or(log_position);
+        call.log_position = call.log_position.or(log_position);
     }
 
     /// Records a command that a node applied. Call this only for the first node that applies it.
@@ -184,7 +183,7 @@ impl Recorder {
 
         write.is_executed = true;
         let call = &mut self.history.calls[write.call as usize];
-        call.label = Some(log_position);
+        call.log_position = Some(log_position);
         if is_declined
             && call.request.increment().is_some()
             && let Request::Put(put) = &mut call.request
@@ -205,7 +204,7 @@ impl Recorder {
         let call = self.call(UNKNOWN_CLIENT, UNKNOWN_NODE, &keyspace, request);
         let call = &mut self.history.calls[call as usize];
         call.command = id.map(Box::new);
-        call.label = Some(log_position);
+        call.log_position = Some(log_position);
     }
 
     /// Returns the cluster's epoch (which changes with each restore) at the last applied command.
@@ -220,7 +219,7 @@ impl Recorder {
     }
 
     fn record_maintenance(&mut self, work: MaintenanceKind, log_position: LogPosition) {
-        self.history.upkeep.push(Maintenance { label: log_position, work });
+        self.history.maintenance.push(Maintenance { log_position, work });
     }
 
     /// Records a change that a watch delivered, and sets its `delivered_at` to the current time.
@@ -342,7 +341,7 @@ mod tests {
     }
 
     fn first_write_id(session: SessionId) -> SessionStamp {
-        SessionStamp { session, seq: 0, low: 0 }
+        SessionStamp { session, seq: 0, min_retry_seq: 0 }
     }
 
     fn keyspace() -> Keyspace {
@@ -400,7 +399,7 @@ mod tests {
 
         // The log contains the command that opened the session, and then the write.
         let history = run.recorder.history;
-        let log_index = history.calls[0].label.map(|position| position.index);
+        let log_index = history.calls[0].log_position.map(|position| position.index);
         assert_eq!(log_index, Some(2), "the call has the index of its first execution");
         let Verdict::Linearizable(_) = judge(&history) else { panic!("{:?}", judge(&history)) };
     }

@@ -26,7 +26,7 @@ impl fmt::Display for Call {
         }
 
         write!(f, ": {} in {} -> {}", self.request, self.keyspace, self.outcome)?;
-        if let Some(log_position) = self.label {
+        if let Some(log_position) = self.log_position {
             write!(f, " [{log_position}]")?;
         }
         Ok(())

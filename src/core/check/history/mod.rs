@@ -39,7 +39,6 @@ use crate::core::types::value::Value;
 
 pub(crate) use display::ShortVersion;
 
-
 /// A recording of client calls to a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
@@ -48,7 +47,7 @@ pub struct History {
     /// The changes that watches delivered to clients, oldest first for each watch.
     pub deliveries: Vec<Delivery>,
     /// Work that the store did on its own, such as removing expired entries, in any order.
-    pub upkeep: Vec<Maintenance>,
+    pub maintenance: Vec<Maintenance>,
 }
 
 impl History {
@@ -90,7 +89,7 @@ pub struct Call {
     /// The result of the call.
     pub outcome: CallResult,
     /// The log position at which the call took effect, or None if the position was not recorded.
-    pub label: Option<LogPosition>,
+    pub log_position: Option<LogPosition>,
 }
 
 impl Call {
@@ -346,7 +345,7 @@ pub struct Delivery {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Maintenance {
     /// The log position at which the store did the work.
-    pub label: LogPosition,
+    pub log_position: LogPosition,
     /// The kind of maintenance work.
     pub work: MaintenanceKind,
 }

@@ -53,7 +53,6 @@ use crate::core::types::value::{Encoded, Value};
 
 pub use types::{FullKey, Profile, Rejection, Revision};
 
-
 /// A simple model of a store. Several stores can share it, if each has a keyspace of its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Spec {

@@ -30,13 +30,12 @@ use crate::core::types::entry::Version;
 use replay::Replay;
 use results::Mismatch;
 
-
 /// The reason why replaying a history in log order does not prove that it is linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WitnessError {
     /// The order of the calls in the log contradicts their results or their times.
     Violation(Violation),
-    /// The log position (`label`) of a call was not recorded, so the call cannot be replayed.
+    /// The log position of a call was not recorded, so the call cannot be replayed.
     Unlabelled(Violation),
 }
 
@@ -68,16 +67,16 @@ pub fn check(history: &History) -> Result<Certificate, WitnessError> {
 /// - [`WitnessError::Unlabelled`] if a log position is missing
 /// - [`WitnessError::Violation`] if two commands have the same index
 pub fn order(history: &History) -> Result<Vec<Step>, WitnessError> {
-    let mut steps = Vec::with_capacity(history.calls.len() + history.upkeep.len());
+    let mut steps = Vec::with_capacity(history.calls.len() + history.maintenance.len());
     for (index, call) in (0..).zip(&history.calls) {
         if let Some(log_position) = log_position_to_replay(call)? {
             steps.push((SortKey::for_call(call, log_position), Step::Call(index)));
         }
     }
-    for (index, maintenance) in (0..).zip(&history.upkeep) {
+    for (index, maintenance) in (0..).zip(&history.maintenance) {
         // Skip the store's records of executed writes: the loop above has added their calls.
         if !matches!(maintenance.work, MaintenanceKind::Execute(_)) {
-            steps.push((SortKey::for_command(maintenance.label), Step::Upkeep(index)));
+            steps.push((SortKey::for_command(maintenance.log_position), Step::Upkeep(index)));
         }
     }
     steps.sort_unstable();
@@ -126,13 +125,13 @@ impl SortKey {
 /// Returns the key that orders reads of the same log index: by log time, then by their start.
 fn read_order(history: &History, read: Step) -> (Option<UnixMillis>, u64, u64) {
     let call = history.call_for(read).expect("each read is a call");
-    let log_time = call.label.map(|log_position| log_position.log_time);
+    let log_time = call.log_position.map(|log_position| log_position.log_time);
     (log_time, call.called_at, call.id)
 }
 
 /// Returns the log position at which to replay a call, or None if the call needs no replay.
 fn log_position_to_replay(call: &Call) -> Result<Option<LogPosition>, WitnessError> {
-    let Call { id, label: recorded_position, .. } = *call;
+    let Call { id, log_position: recorded_position, .. } = *call;
     let Some(log_position) = recorded_position else {
         // A result that depends on the stored data cannot be checked without a log position.
         if call.depends_on_state() {
@@ -196,7 +195,7 @@ fn check_store_executions(
     client_executions: &[Execution<'_>],
 ) -> Result<(), WitnessError> {
     let mut index_by_command = BTreeMap::new();
-    for Maintenance { label: log_position, work } in &history.upkeep {
+    for Maintenance { log_position, work } in &history.maintenance {
         let MaintenanceKind::Execute(command_id) = work else { continue };
         let log_index = log_position.index;
 
@@ -224,7 +223,7 @@ fn executions_sorted_by_command(history: &History) -> Vec<Execution<'_>> {
     let mut executions = Vec::new();
     for call in &history.calls {
         if let Some(command_id) = call.command.as_deref()
-            && let Some(log_position) = call.label
+            && let Some(log_position) = call.log_position
             && call.request.is_write()
         {
             executions.push(Execution { command_id: *command_id, index: log_position.index, call });
@@ -278,7 +277,7 @@ impl<'a> LogOrderChecker<'a> {
                 Ok(())
             }
             Step::Upkeep(index) => {
-                let maintenance = &self.history.upkeep[index as usize];
+                let maintenance = &self.history.maintenance[index as usize];
                 let result = self.replay.replay_maintenance(step, maintenance);
                 result.map_err(|mismatch| self.mismatch_error(mismatch, None))
             }
@@ -297,7 +296,7 @@ impl<'a> LogOrderChecker<'a> {
         if let Some(ended_at) = call.ended_at()
             && ended_at < latest.called_at
         {
-            let index_of = |call: &Call| call.label.map_or(0, |position| position.index);
+            let index_of = |call: &Call| call.log_position.map_or(0, |position| position.index);
             let explanation = format!(
                 "call {} returned at {ended_at}, before call {} started at {}, but the recorded \
                  order has them at index {} and index {}",
@@ -347,7 +346,7 @@ impl<'a> LogOrderChecker<'a> {
     /// The replay skips such a write, although the store may have executed it.
     fn has_skipped_write_started_by(&self, time: u64) -> bool {
         self.history.calls.iter().any(|call| {
-            let has_log_position = call.label.is_some();
+            let has_log_position = call.log_position.is_some();
             call.request.is_write()
                 && call.outcome == CallResult::Unknown
                 && !has_log_position

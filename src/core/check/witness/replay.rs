@@ -111,7 +111,7 @@ impl<'a> Replay<'a> {
         step: Step,
         maintenance: &Maintenance,
     ) -> Result<(), Mismatch> {
-        let Maintenance { label: log_position, work } = *maintenance;
+        let Maintenance { log_position, work } = *maintenance;
 
         // A restore from a backup begins a new epoch.
         if work == MaintenanceKind::Restore {
@@ -128,7 +128,7 @@ impl<'a> Replay<'a> {
 
     /// Executes a recorded call again, and compares the two results.
     pub fn replay_call(&mut self, step: Step, call: &'a Call) -> Result<(), Mismatch> {
-        let log_position = call.label.expect("only calls with a log position are replayed");
+        let log_position = call.log_position.expect("only calls with a log position are replayed");
         self.advance_to(log_position)?;
         self.latest_call_start = self.latest_call_start.max(call.called_at);
 

@@ -134,8 +134,7 @@ impl Replica {
     fn from_saved_state(start: &StartOptions, saved: SavedState) -> Self {
         // New writes must get later timestamps than all writes before the restart. So start the
         // clock at the upper limit for our own earlier writes.
-        let mut clock =
-            HybridClock::new(start.options.clock_bound_ms, start.saved_timestamp_limit());
+        let mut clock = HybridClock::new(start.options.clock_bound_ms, start.saved_timestamp_limit);
         // Then move it past the writes that we had received from other replicas.
         clock.resume(saved.clock_time);
 
@@ -143,7 +142,7 @@ impl Replica {
 
         Self {
             options: start.options,
-            restart_counter: start.restart_counter(),
+            restart_counter: start.restart_counter,
             journal,
             state: saved.state,
             write_counter: saved.write_counter,

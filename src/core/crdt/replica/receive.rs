@@ -22,7 +22,7 @@ impl Replica {
     pub fn handle(&mut self, envelope: Envelope, now: Now) -> MessageResult {
         // Ignore messages for other members, and from senders with another member list than ours.
         let sender = envelope.from;
-        let list_version = envelope.member_list_version();
+        let list_version = envelope.member_list_version;
         let is_for_us = envelope.to == self.state.own_id;
         if !is_for_us || !self.state.accepts_sender(sender.member, list_version) {
             return MessageResult::default();
@@ -31,7 +31,7 @@ impl Replica {
         // Track the sender's clock, unless the message is a delayed one from before its restart.
         if !self.is_outdated(sender) {
             let MemberId(sender_id) = sender.member;
-            self.peer_clocks.report(sender_id, envelope.sender_wall_clock(), now);
+            self.peer_clocks.report(sender_id, envelope.sender_wall_clock, now);
         }
         self.expire_values(now);
 
@@ -128,7 +128,7 @@ impl Replica {
         }
 
         // Our caller decides whether to fetch the writes that we lack.
-        let sender_writes = report.received_writes();
+        let sender_writes = &report.received_writes;
         let is_behind_sender = self.needs_any_of(sender_writes);
         MessageResult::with_sender_writes(sender_writes.clone(), is_behind_sender)
     }
@@ -141,8 +141,8 @@ impl Replica {
 
         // Two replicas that have received the same writes must also have the same values. Compare
         // only permanent values (those without a TTL), because expiry depends on the local clock.
-        *peer_report.received_writes() == self.state.received_writes
-            && peer_report.permanent_values_hash() != self.state.map.permanent_values_hash()
+        peer_report.received_writes == self.state.received_writes
+            && peer_report.permanent_values_hash != self.state.map.permanent_values_hash()
     }
 
     /// Returns true if this replica lacks any of the given writes and could accept it now.
@@ -218,7 +218,7 @@ impl Replica {
         // We're copying entries from the sender. Once taken, this exchange ends unless we continue
         // it below.
         let exchange = self.take_exchange_if_response_matches(sender, &response)?;
-        let report = response.server_report();
+        let report = &response.server_report;
         self.reject_clients_if_superseded(report);
 
         // The exchange may never end. Forget the reports of members that have lost their data now.
@@ -235,7 +235,7 @@ impl Replica {
         }
 
         // None of the sender's writes is too far in the future, so none needs to stay postponed.
-        self.postponed_writes.stop_postponing(report.received_writes());
+        self.postponed_writes.stop_postponing(&report.received_writes);
         self.continue_exchange(exchange, response, now)
     }
 
@@ -275,7 +275,7 @@ impl Replica {
         // We asked the server to skip writes whose timestamps were too far in the future. If our
         // clock has since caught up with such a write, start over so that we fetch it.
         let own_writes = &self.state.received_writes;
-        let server_writes = response.server_report().received_writes();
+        let server_writes = &response.server_report.received_writes;
         if exchange.skips_needed_write(own_writes, server_writes) {
             return Some(self.start_exchange(exchange.server, now));
         }
@@ -304,7 +304,7 @@ impl Replica {
             return;
         }
         // If the sender is still joining, it may hold values that the cluster has deleted.
-        if !response.server_report().has_joined {
+        if !response.server_report.has_joined {
             return;
         }
 

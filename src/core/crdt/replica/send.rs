@@ -203,7 +203,13 @@ impl Replica {
 
     /// Adds the sender, the receiver and the current time to a message.
     pub(super) fn envelope(&self, to: MemberId, body: Body, now: Now) -> Envelope {
-        Envelope { from: self.author(), epoch: self.epoch(), to, wall: now.wall, body }
+        Envelope {
+            from: self.author(),
+            member_list_version: self.epoch(),
+            to,
+            sender_wall_clock: now.wall,
+            body,
+        }
     }
 }
 

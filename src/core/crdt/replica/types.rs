@@ -30,14 +30,14 @@ pub struct StartOptions {
     /// Id of the member that starts.
     pub member: MemberId,
     /// Number of this start. The caller must pass a greater number each time it starts the member.
-    pub number: u64,
+    pub restart_counter: u64,
     /// Latest known list of the cluster's members.
     pub members: MemberList,
     /// Upper bound on the timestamps that the member used before this restart, or 0 for the first start.
     ///
     /// Pass the last time that was saved on disk for [`Replica::reserve`](super::Replica::reserve).
     /// New writes get later timestamps, so no timestamp is used twice.
-    pub reserved: UnixMillis,
+    pub saved_timestamp_limit: UnixMillis,
     /// True if each write must be on disk before the replica serves or replicates it.
     ///
     /// The replica does no IO itself: the caller saves the log records that
@@ -52,8 +52,8 @@ pub struct StartOptions {
 pub struct WriteResult {
     /// Timestamp of the write. Clients see this timestamp as the key's version.
     pub stamp: Stamp,
-    /// Unique id of the write (a "dot" in the CRDT literature).
-    pub dot: WriteId,
+    /// Unique id of the write.
+    pub write_id: WriteId,
     /// Time at which the value expires, or None if it never does.
     pub deadline: Option<UnixMillis>,
     /// True if this replica had a value for the key just before the write, on disk or not.
@@ -96,23 +96,15 @@ pub struct MessageResult {
     /// Write ids that the sender listed in its message, or None if the message has no such list.
     ///
     /// The list contains every write that the sender has received.
-    pub told: Option<WriteIdSet>,
+    pub sender_writes: Option<WriteIdSet>,
 }
 
 impl StartOptions {
-    pub(super) const fn restart_counter(&self) -> u64 {
-        self.number
-    }
-
     /// Returns the incarnation number for a member that starts after losing its data.
     ///
     /// The number is part of each write id, so new writes cannot reuse the ids of lost writes.
     pub(super) const fn new_incarnation(&self) -> Incarnation {
-        Incarnation(self.restart_counter())
-    }
-
-    pub(super) const fn saved_timestamp_limit(&self) -> UnixMillis {
-        self.reserved
+        Incarnation(self.restart_counter)
     }
 }
 
@@ -120,8 +112,7 @@ impl WriteResult {
     pub(super) fn new(written: &Entry, had_value: bool, log_record_number: Option<u64>) -> Self {
         Self {
             stamp: written.stamp(),
-            // "Dot" is the CRDT literature's term for a write id.
-            dot: written.write_id(),
+            write_id: written.write_id(),
             deadline: written.deadline(),
             // A key is "shown" to readers while it has a value.
             was_shown: had_value,
@@ -136,13 +127,7 @@ impl MessageResult {
         sender_writes: WriteIdSet,
         is_behind_sender: bool,
     ) -> Self {
-        Self { reply: None, is_behind: is_behind_sender, told: Some(sender_writes) }
-    }
-
-    /// Returns the write ids that the sender listed in its message, or None if it listed none.
-    #[cfg(feature = "gossip")]
-    pub(crate) fn into_sender_writes(self) -> Option<WriteIdSet> {
-        self.told
+        Self { reply: None, is_behind: is_behind_sender, sender_writes: Some(sender_writes) }
     }
 }
 

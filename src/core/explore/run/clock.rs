@@ -58,8 +58,7 @@ impl Run {
 
     /// Returns true if a call is a library's reading of the clock, which a story may leave out.
     pub(super) fn is_library_reading(&self, id: ActorId, call: &Call) -> bool {
-        self.actors[id].site.is_in_library
-            && matches!(call.operation, Operation::Now)
+        self.actors[id].site.is_in_library && matches!(call.operation, Operation::Now)
     }
 
     /// Returns true if time has passed since an actor's previous reading, or if others have just interrupted it.

@@ -307,8 +307,7 @@ impl Run {
     /// Decides a call of an actor. Returns false if the actor does not go on.
     fn step(&mut self, id: ActorId, fate: Fate) -> bool {
         (self.steps, self.last) = (self.steps + 1, id);
-        self.forced_steps +=
-            u64::from(fate == Fate::Forced);
+        self.forced_steps += u64::from(fate == Fate::Forced);
         if self.steps - self.forced_steps + self.forced_steps / FORCED_STEPS_PER_STEP > STEPS_MAX {
             self.fail(format!("{} does not end: {}", self.actors[id].name, self.position_of(id)));
             return false;

@@ -217,10 +217,10 @@ impl Persister {
     fn start_options(&self, is_durable: bool) -> StartOptions {
         StartOptions {
             member: self.metadata_on_disk.member,
-            number: self.settings.start_number,
+            restart_counter: self.settings.start_number,
             members: self.metadata_on_disk.member_list.clone(),
             // Timestamps below this limit were reserved by earlier runs, and must not be reused.
-            reserved: self.metadata_on_disk.reserved_until,
+            saved_timestamp_limit: self.metadata_on_disk.reserved_until,
             is_durable,
             options: self.settings.options,
         }

@@ -42,8 +42,14 @@ mod tests {
         let (member, mut random) = (MemberId(1), fastrand::Rng::with_seed(1));
         let members = MemberList { epoch: 1, members: [member].into() };
         let (reserved, options) = (UnixMillis(0), Options::default());
-        let start =
-            StartOptions { member, number: 1, members, reserved, is_durable: true, options };
+        let start = StartOptions {
+            member,
+            restart_counter: 1,
+            members,
+            saved_timestamp_limit: reserved,
+            is_durable: true,
+            options,
+        };
         let mut replica = Replica::begin(start, None, Incarnation(0));
         replica.reserve(UnixMillis(1_000));
         let options = StorageOptions { segment_bytes: 4_096 };

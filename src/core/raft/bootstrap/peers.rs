@@ -19,12 +19,12 @@ pub struct Hello {
     /// Sender's promise to form a specific new cluster, or None if it has made no such promise.
     ///
     /// The sender saves the promise to disk before it sends it.
-    pub pledge: Option<BootstrapAgreement>,
+    pub agreement: Option<BootstrapAgreement>,
     /// Sender's wall clock at the time of sending.
     pub wall: UnixMillis,
     /// True if the sender is a founder: a node that wants to form a new cluster. False if it only
     /// wants to join an existing cluster.
-    pub founds: bool,
+    pub is_from_founder: bool,
 }
 
 impl Hello {
@@ -45,7 +45,13 @@ impl Hello {
         sender_clock: UnixMillis,
         is_founder: bool,
     ) -> Self {
-        Self { member: sender, cluster: None, pledge: None, wall: sender_clock, founds: is_founder }
+        Self {
+            member: sender,
+            cluster: None,
+            agreement: None,
+            wall: sender_clock,
+            is_from_founder: is_founder,
+        }
     }
 
     /// Attaches the sender's agreement to form a new cluster. The agreement must already be on
@@ -54,18 +60,7 @@ impl Hello {
         self,
         agreement: Option<BootstrapAgreement>,
     ) -> Self {
-        Self { pledge: agreement, ..self }
-    }
-
-    /// Returns the sender's agreement to form a new cluster, or None if the sender has not agreed
-    /// yet.
-    pub(in crate::core::raft) const fn agreement(&self) -> Option<&BootstrapAgreement> {
-        self.pledge.as_ref()
-    }
-
-    /// Returns true if the sender is a founder: a node that wants to form a new cluster.
-    pub(in crate::core::raft) const fn is_from_founder(&self) -> bool {
-        self.founds
+        Self { agreement, ..self }
     }
 
     /// Creates the first message of a founder: a node that wants to form a new cluster.
@@ -147,7 +142,7 @@ impl Peers {
     /// agreement.
     pub fn agreement_of(&self, id: RaftId) -> Option<&BootstrapAgreement> {
         // An old message counts too, because a node leaves no agreement that all founders accept.
-        self.last_hello(id)?.agreement()
+        self.last_hello(id)?.agreement.as_ref()
     }
 
     /// Returns the agreements that the peers have reported.

@@ -173,7 +173,8 @@ fn clusters_never_share_a_founding_node() {
         // Each node saves one agreement, which names one cluster and its founding nodes. We check
         // that every founder of a started cluster has saved that cluster's agreement. A node that
         // two clusters share would fail this check for one of them.
-        let saved_agreement = |id: RaftId| simulation.saved_identities[&id].bootstrap_agreement();
+        let saved_agreement =
+            |id: RaftId| simulation.saved_identities[&id].bootstrap_agreement.as_ref();
         for (id, started_cluster) in &simulation.cluster_by_node {
             let agreement = saved_agreement(*id).unwrap();
             assert_eq!(agreement.cluster, *started_cluster);
@@ -242,7 +243,7 @@ fn node_with_lowest_id(founder_count: usize) -> Bootstrap {
 }
 
 fn proposed_agreement(node: &mut Bootstrap) -> BootstrapAgreement {
-    node.poll_save().unwrap().bootstrap_agreement().unwrap().clone()
+    node.poll_save().unwrap().bootstrap_agreement.as_ref().unwrap().clone()
 }
 
 #[test]

@@ -78,8 +78,7 @@ impl Node {
         let is_unneeded = self.snapshot_receiver.has_all_chunks(id) || id.index <= commit_index;
 
         // If we don't need the chunk, acknowledge the whole snapshot, which ends the transfer.
-        let acked_bytes =
-            if is_unneeded { id.snapshot_size() } else { self.store_chunk(id, offset, chunk) };
+        let acked_bytes = if is_unneeded { id.bytes } else { self.store_chunk(id, offset, chunk) };
         self.transmit(leader, Body::ChunkReceived { snapshot: id, offset: acked_bytes }, now);
     }
 
@@ -105,17 +104,16 @@ impl Node {
 
         // Ignore chunks that are out of order or exceed the snapshot.
         let is_in_order = offset == partial.bytes.len() as u64;
-        if is_in_order && offset + chunk.len() as u64 <= id.snapshot_size() {
+        if is_in_order && offset + chunk.len() as u64 <= id.bytes {
             // A vector that doubles could take twice the memory of the snapshot.
-            let missing =
-                usize::try_from(id.snapshot_size().saturating_sub(offset)).unwrap_or(usize::MAX);
+            let missing = usize::try_from(id.bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
             if partial.bytes.spare_capacity_mut().len() < chunk.len() {
                 partial.bytes.reserve_exact(missing.min(partial.bytes.len()).max(chunk.len()));
             }
             partial.bytes.extend_from_slice(chunk);
         }
         let received_bytes = partial.bytes.len() as u64;
-        if received_bytes < id.snapshot_size() {
+        if received_bytes < id.bytes {
             self.snapshot_receiver.partial = Some(partial);
             return received_bytes;
         }

@@ -78,7 +78,7 @@ impl SnapshotSender {
 
     /// Returns the size of the cached snapshot in bytes, or 0.
     pub fn cached_bytes(&self) -> u64 {
-        self.cached.as_ref().map_or(0, |cached| cached.id.snapshot_size())
+        self.cached.as_ref().map_or(0, |cached| cached.id.bytes)
     }
 
     /// Returns the cached snapshot that a message instructs a follower to install. Returns None if
@@ -98,7 +98,7 @@ impl Transfer {
     /// Returns the next chunks of the snapshot to send to the follower, and records them as sent.
     fn next_chunks(&mut self, chunk_size: u64, now: Now) -> Vec<Body> {
         // Limit the number of unacknowledged chunks.
-        let snapshot_size = self.snapshot.id.snapshot_size();
+        let snapshot_size = self.snapshot.id.bytes;
         let window_end = snapshot_size.min(self.acked_bytes + limit!(RAFT_CHUNKS_MAX) * chunk_size);
         crossed!(RAFT_CHUNKS_MAX, window_end < snapshot_size);
         crossed!(RAFT_CHUNK_BYTES, snapshot_size > chunk_size);
@@ -232,7 +232,7 @@ impl Node {
 
     /// Returns the time for which a follower may be silent while it installs a snapshot, in milliseconds.
     pub(super) fn installation_timeout_ms(&self, snapshot: SnapshotId) -> u64 {
-        let work_ms = snapshot.snapshot_size() / INSTALLED_BYTES_PER_SECOND * 1_000;
+        let work_ms = snapshot.bytes / INSTALLED_BYTES_PER_SECOND * 1_000;
         limit!(TRANSFER_ABORT_TIMEOUTS) * self.options.election_ms() + work_ms
     }
 
@@ -249,14 +249,14 @@ impl Node {
                 continue;
             };
             // The follower decodes the snapshot before it acknowledges the last chunk.
-            let is_sent = transfer.sent_bytes == transfer.snapshot.id.snapshot_size();
+            let is_sent = transfer.sent_bytes == transfer.snapshot.id.bytes;
             let timeout_ms = if is_sent { installation_ms } else { abort_after_ms };
             if crossed!(
                 TRANSFER_ABORT_TIMEOUTS,
                 now.monotonic_ms - transfer.last_ack_ms >= timeout_ms
             ) {
                 let acked = transfer.acked_bytes;
-                let size = transfer.snapshot.id.snapshot_size();
+                let size = transfer.snapshot.id.bytes;
                 let why = format!("its snapshot has stalled after {acked} of {size} bytes");
                 self.catch_ups.give_up(follower, why);
                 self.snapshot_sender.transfers.remove(&follower);
@@ -284,7 +284,7 @@ impl Node {
 
     fn free_cached_snapshot_if_large_and_unused(&mut self) {
         let Some(cached) = &self.snapshot_sender.cached else { return };
-        let is_large = cached.id.snapshot_size() > self.options.snapshot_kept_bytes;
+        let is_large = cached.id.bytes > self.options.snapshot_kept_bytes;
         if crossed!(RAFT_SNAPSHOT_KEPT_BYTES, is_large) && self.snapshot_sender.transfers.is_empty()
         {
             self.drop_cached_snapshot();

@@ -52,7 +52,7 @@ pub struct Status {
     ///
     /// This happens if no majority of the voters has closely matching wall clocks. Keys may then
     /// expire late.
-    pub clock_unresolved: bool,
+    pub was_elected_while_clocks_disagreed: bool,
     /// Length of the node's queue of work that waits for a disk sync. Each item is a batch, such as
     /// new log entries and the messages that acknowledge them.
     pub unsynced: usize,
@@ -63,12 +63,6 @@ pub struct Status {
 }
 
 impl Status {
-    /// Returns true if this node is the leader, and no majority of clocks agreed at its election.
-    #[cfg(feature = "node")]
-    pub(crate) const fn was_elected_while_clocks_disagreed(&self) -> bool {
-        self.clock_unresolved
-    }
-
     /// Returns true if a member votes. During a membership change, the old voters still do.
     #[cfg(feature = "node")]
     pub(crate) fn is_voter(&self, id: RaftId) -> bool {
@@ -107,7 +101,7 @@ impl Node {
             outgoing: to_raft_ids(&configuration.voters_outgoing),
             learners,
             // A new leader can't resolve what time it is if the voters' clocks disagree.
-            clock_unresolved: self.was_elected_while_clocks_disagreed(),
+            was_elected_while_clocks_disagreed: self.was_elected_while_clocks_disagreed(),
             // This work waits for a disk sync.
             unsynced: self.deferred_work.len(),
             waiting: self.waiting_request_count(),

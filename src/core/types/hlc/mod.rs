@@ -29,7 +29,6 @@ use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::{DecodeError, Reader, Writer};
 use crate::core::types::limits::CLOCK_RESERVE_MS;
 
-
 /// First value of [`HybridClock::lead_ms`], in milliseconds.
 ///
 /// It is shorter than a restart takes, so quick restarts do not move the clock ahead of the wall

@@ -155,7 +155,7 @@ impl Driver {
         let identity = self.identity.clone();
 
         // A node that may not create a cluster only looks for an existing one to join.
-        if !self.options.may_create_cluster() {
+        if !self.options.may_create_cluster {
             return Bootstrap::joining(own_member, identity, Bootstrap::PEER_TIMEOUT_MS);
         }
 
@@ -190,7 +190,7 @@ impl Driver {
     fn log_changes(&self, bootstrap: &Bootstrap, status: BootstrapStatus, logged: &mut Logged) {
         let (now, node, expected) = (self.now(), &self.options.name, self.options.bootstrap_expect);
         let seen = bootstrap.count_founders(now);
-        if self.options.may_found
+        if self.options.may_create_cluster
             && seen > expected
             && !std::mem::replace(&mut logged.has_warned, true)
         {

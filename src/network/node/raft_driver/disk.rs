@@ -61,7 +61,7 @@ impl DiskTask {
             reported_space: storage.space(),
             storage: AsyncStorage::new(
                 storage,
-                driver.options.observer().cloned(),
+                driver.options.observer.clone(),
                 driver.alarm.clone(),
             ),
             direct_reads: Arc::clone(&driver.direct_reads),

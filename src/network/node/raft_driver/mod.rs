@@ -234,7 +234,7 @@ impl RunningMember {
         let Driver { options, identity, random, .. } = &driver;
         let (own, raft, seed, now) =
             (identity.clone(), options.raft.clone(), random.seed, driver.now());
-        let is_observed = options.observer().is_some();
+        let is_observed = options.observer.is_some();
         let configured = driver.quota;
         let alarm = driver.alarm.clone();
         let created = spawn_blocking(move || {
@@ -259,7 +259,7 @@ impl RunningMember {
         }
 
         #[cfg(simulated)]
-        let node = observed_node::ObservedNode::new(node, options.observer().cloned());
+        let node = observed_node::ObservedNode::new(node, options.observer.clone());
 
         // Disk writes are slow, so a separate task takes over the storage.
         let disk = DiskTask::spawn(storage, &driver);
@@ -351,7 +351,7 @@ impl RunningMember {
             || matches!(&event, Event::Inputs(inputs) if inputs.iter().any(is_chunk));
         // An observer learns of a change before it is published, and may read the published state.
         // The simulator has one thread, on which no reader runs in between.
-        let is_observed = self.driver.options.observer().is_some() && !cfg!(madsim);
+        let is_observed = self.driver.options.observer.is_some() && !cfg!(madsim);
         if unapplied == 0 || is_long || is_observed || matches!(event, Event::Tick) {
             self.handle_event(event);
         } else {
@@ -556,7 +556,7 @@ impl RunningMember {
     }
 
     fn handle_message(&mut self, envelope: Envelope, now: Now) {
-        self.driver.options.observer().inspect(|observer| observer.received(&envelope));
+        self.driver.options.observer.as_ref().inspect(|observer| observer.received(&envelope));
         self.driver.links.addresses.handle_message(envelope.from);
         self.commit_notices.handle_received(&envelope);
         self.node.handle_message_before_requests(envelope, now);

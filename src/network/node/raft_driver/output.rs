@@ -95,7 +95,7 @@ impl RunningMember {
         }
 
         // Tests and simulators follow the progress of the state machine.
-        if let Some(observer) = self.driver.options.observer() {
+        if let Some(observer) = self.driver.options.observer.as_ref() {
             observer.progress(change);
         }
     }

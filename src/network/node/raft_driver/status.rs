@@ -74,7 +74,7 @@ impl RunningMember {
             // The greatest timestamp of the applied log entries.
             log_time_ms: state_machine.log_time().0,
             // The role and reachability of each member.
-            standings: self.membership.member_states(node, gossip.as_ref(), now),
+            member_states: self.membership.member_states(node, gossip.as_ref(), now),
             waits_for: match self.lookout.sole_member.service() {
                 Service::Refuses => Some(MET_ANOTHER_CLUSTER.to_owned()),
                 _ => self.membership.describe_what_blocks_changes(node, gossip.as_ref(), now),

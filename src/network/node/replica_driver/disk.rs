@@ -44,7 +44,7 @@ impl ReplicaDisk {
         let (command_sender, command_receiver) = mpsc::unbounded_channel();
         let (event_sender, event_receiver) = mpsc::unbounded_channel();
         let worker = DiskWorker {
-            storage: AsyncStorage::new(storage, options.observer().cloned(), alarm.clone()),
+            storage: AsyncStorage::new(storage, options.observer.clone(), alarm.clone()),
             alarm: alarm.clone(),
             timer,
             options: options.storage,

@@ -275,9 +275,9 @@ impl CrdtHandle {
         let replica = self.replica(ReplicaKind::Durable).await?;
         let status = self.status().await;
         let status = status.ok_or_else(|| stopped_error(&self.published.borrow(), &self.alarm))?;
-        let durable = status.spaces.get(&ReplicaKind::Durable);
+        let durable = status.replicas.get(&ReplicaKind::Durable);
         let is_ahead = |member: &MemberId| {
-            let is_up = status.sights.iter().any(|peer| peer.member == *member && peer.is_up);
+            let is_up = status.peers.iter().any(|peer| peer.member == *member && peer.is_up);
             let lag = durable.and_then(|durable| durable.lags.get(member));
             !is_up || lag.is_none_or(|lag| lag.missing > 0)
         };

@@ -30,9 +30,9 @@ pub(crate) fn rebuild_replica(
     let number = identity.start + 1;
     let start = StartOptions {
         member,
-        number,
+        restart_counter: number,
         members: MemberList { epoch: 1, members: [member].into() },
-        reserved: UnixMillis(0),
+        saved_timestamp_limit: UnixMillis(0),
         is_durable: false,
         options,
     };

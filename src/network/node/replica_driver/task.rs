@@ -87,7 +87,7 @@ impl ReplicaDriver {
         let metadata = context.metadata.clone();
         // The start number grows with each restart, so that peers can recognize a new process.
         let me = Peer::new(context.own_id, context.start_number, &options.address(), metadata);
-        let simulation_observer = options.observer().cloned();
+        let simulation_observer = options.observer.clone();
         if let Some(observer) = &simulation_observer {
             observer.replicas_starting(context.own_id, context.start_number);
         }

@@ -7,9 +7,7 @@ use async_trait::async_trait;
 
 use super::{Explorer, milliseconds};
 use crate::adapters::sql::schema::{KeyLimit, TableNames};
-use crate::core::explore::{
-    Call, KEYSPACE, Operation as Ask, Reply, Run, StoreId, StoreModel,
-};
+use crate::core::explore::{Call, KEYSPACE, Operation as Ask, Reply, Run, StoreId, StoreModel};
 use crate::core::kv::{
     Action, Command, KeyRef, PageQuery, QualifiedKey, SessionStamp, StateMachine, Write,
 };
@@ -66,9 +64,7 @@ impl ExploredStore {
     /// Fails if the real table has no room for a key.
     fn check_length(&self, key: &Key) -> Result<()> {
         match &self.plain_table {
-            Some(names) => {
-                KeyLimit::OF_PLAIN_TABLE.check(key.as_str(), names)
-            }
+            Some(names) => KeyLimit::OF_PLAIN_TABLE.check(key.as_str(), names),
             None => Ok(()),
         }
     }

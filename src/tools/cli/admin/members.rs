@@ -124,7 +124,7 @@ async fn remove(
     }
 
     // A running node reports its last writes only when it has learned of its removal.
-    let may_run = before.standings.get(&id).is_some_and(|state| state.away_ms.is_none());
+    let may_run = before.member_states.get(&id).is_some_and(|state| state.unreachable_ms.is_none());
     let deadline = Instant::now() + if may_run { TIMEOUT } else { Duration::ZERO };
     while !are_writes_confirmed(client, id).await {
         if Instant::now() >= deadline {
@@ -169,7 +169,8 @@ async fn runs_after_its_farewell(client: &Client, id: RaftId) -> bool {
     let is_trusted = answers.iter().any(|(_, answer)| *answer == Some(ClientResponse::Has(true)));
     let runs = statuses.iter().any(|(_, response)| {
         let Some(ClientResponse::Status(status)) = response else { return false };
-        let durable = status.crdt.as_ref().and_then(|crdt| crdt.spaces.get(&ReplicaKind::Durable));
+        let durable =
+            status.crdt.as_ref().and_then(|crdt| crdt.replicas.get(&ReplicaKind::Durable));
         durable.is_some_and(|replica| {
             replica.status.author.member.0 == id.0 && replica.status.registers > 0
         })
@@ -241,11 +242,11 @@ fn no_change_message(status: &MemberStatus, command: &MemberCommand) -> Result<O
 
 /// Returns the table row of a member, as the responding node sees it.
 fn member_row(status: &MemberStatus, member: &Member) -> Vec<String> {
-    let state = status.standings.get(&member.id);
-    let assigned_role = state.map_or("learner", |state| state.part.as_str());
+    let state = status.member_states.get(&member.id);
+    let assigned_role = state.map_or("learner", |state| state.role.as_str());
     let role = if status.raft.leader == Some(member.id) { "leader" } else { assigned_role };
     let failure_domain = state.and_then(|state| state.failure_domain.clone());
-    let unreachable_ms = state.and_then(|state| state.away_ms);
+    let unreachable_ms = state.and_then(|state| state.unreachable_ms);
     vec![
         member.id.to_string(),
         member.name.clone(),

@@ -128,7 +128,7 @@ fn print_problems(response: &NodeResponse) {
         say!("{} has refused {refused} {writes}: clocks are too far apart", node.name);
     }
     let Some(member) = member else { return };
-    for conflict in &crdt.disputes {
+    for conflict in &crdt.durability_conflicts {
         say!("{}", describe_conflict(&node.name, member, conflict));
     }
 }
@@ -236,7 +236,7 @@ fn clock_difference(status: &MemberStatus, local_time: UnixMillis) -> String {
 /// Returns the state of the CRDT replicas of a node. If the replicas have different states, returns the worst
 /// one.
 fn replica_state(status: &NodeStatus) -> String {
-    let replicas = status.crdt.iter().flat_map(|crdt| crdt.spaces.values());
+    let replicas = status.crdt.iter().flat_map(|crdt| crdt.replicas.values());
     let replicas: Vec<_> = replicas.map(|replica| &replica.status).collect();
     if replicas.is_empty() {
         return "none".to_owned();
@@ -276,7 +276,7 @@ fn tombstone_blockers(replica: &ReplicaStatus) -> &[MemberId] {
 fn replica_rows(status: &Result<NodeStatus>) -> Vec<Vec<String>> {
     let (Ok(node), Some(member)) = (status, member_of(status)) else { return Vec::new() };
     let mut rows = Vec::new();
-    for (kind, replica) in node.crdt.iter().flat_map(|crdt| &crdt.spaces) {
+    for (kind, replica) in node.crdt.iter().flat_map(|crdt| &crdt.replicas) {
         let blockers = tombstone_blockers(&replica.status).iter().map(|id| name_of(member, *id));
         let live_keys = replica.status.registers - replica.status.tombstones;
         let digest = format!("{:032x}", replica.digest);
@@ -303,7 +303,7 @@ fn lag_rows(status: &Result<NodeStatus>) -> Vec<Vec<String>> {
     // A member reports to one peer per interval, so a lag of up to two full rounds is normal.
     let round_ms = SUMMARY_INTERVAL_MS * member.members.len() as u64;
     let mut rows = Vec::new();
-    for (kind, replica) in node.crdt.iter().flat_map(|crdt| &crdt.spaces) {
+    for (kind, replica) in node.crdt.iter().flat_map(|crdt| &crdt.replicas) {
         for (id, lag) in &replica.lags {
             let Lag { apart_ms: out_of_sync_ms, told_ms: report_age_ms, .. } = lag;
             if *out_of_sync_ms <= 2 * round_ms {
@@ -340,7 +340,7 @@ fn describe_conflict(node: &str, status: &MemberStatus, conflict: &DurabilityCon
 
 /// Returns how many of a node's gossip peers are up, for example `2 of 3`.
 fn other_nodes_up(status: &NodeStatus, member: &MemberStatus) -> String {
-    let nodes = || status.crdt.iter().flat_map(|crdt| &crdt.sights);
+    let nodes = || status.crdt.iter().flat_map(|crdt| &crdt.peers);
     // Gossip remembers former members for a while.
     let known = nodes().filter(|it| it.is_up || member.members.contains_key(&RaftId(it.member.0)));
     format!("{} of {}", nodes().filter(|node| node.is_up).count(), known.count())

@@ -165,7 +165,7 @@ impl Cluster {
             network: Some(network),
             bootstrap_expect: NODES,
             raft: Options { tick_ms: TICK_MS, ..Options::default() },
-            probe: Some(Arc::new(observer)),
+            observer: Some(Arc::new(observer)),
             ..defaults
         };
         let random_ids = RandomNumbers { epoch: self.epoch, ..RandomNumbers::from_system() };

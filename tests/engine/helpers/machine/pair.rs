@@ -226,8 +226,8 @@ impl Pair {
     ) -> Verdict {
         self.index += 1;
         let name_of = |call: SessionStamp| (call.session.epoch, call.session.index);
-        let admitted =
-            call.map(|call| (call, self.sessions.admit(name_of(call), call.seq, call.low)));
+        let admitted = call
+            .map(|call| (call, self.sessions.admit(name_of(call), call.seq, call.min_retry_seq)));
         // Two random actions rarely agree, so half of the used numbers come with their first action.
         let action = match &admitted {
             Some((_, Admission::Repeat(first))) if self.index.is_multiple_of(2) => {
@@ -331,7 +331,7 @@ impl Pair {
         if let Some(&Client { session, next, .. }) = self.clients.last()
             && session.epoch == self.spec.epoch()
         {
-            let call = |seq, low| Some(SessionStamp { session, seq, low });
+            let call = |seq, low| Some(SessionStamp { session, seq, min_retry_seq: low });
             commands.push(write(value, 0, call(next, next)));
             commands.push(write(value, 0, call(next + 1, next)));
             commands.push(write(value, 0, call(next + 1, next + 1)));
@@ -357,7 +357,7 @@ impl Pair {
             SessionPick::Oldest(place) => place,
             SessionPick::Unknown => {
                 let session = SessionId { epoch: self.spec.epoch() ^ 1, index: self.index };
-                return Some(SessionStamp { session, seq: 1, low: 0 });
+                return Some(SessionStamp { session, seq: 1, min_retry_seq: 0 });
             }
         };
         let client = self.clients.get_mut(place)?;
@@ -373,7 +373,7 @@ impl Pair {
         if let Some(back) = call.low {
             client.low = client.next.saturating_sub(back);
         }
-        Some(SessionStamp { session: client.session, seq, low: client.low })
+        Some(SessionStamp { session: client.session, seq, min_retry_seq: client.low })
     }
 
     fn compare_entries(&self, now: UnixMillis) -> Verdict {

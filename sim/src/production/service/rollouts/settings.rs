@@ -70,7 +70,7 @@ impl Settings {
         }
         if self.sole_voter().is_some_and(|voter| voter != machine) {
             // The node would otherwise start a cluster of its own.
-            options.may_found = false;
+            options.may_create_cluster = false;
             options.is_eligible = !self.are_others_ineligible;
         }
     }

@@ -113,7 +113,7 @@ impl ReplicaDriver {
         }
 
         // In a simulation, an observer checks the invariants of the replicas.
-        if let Some(observer) = self.context.options.observer() {
+        if let Some(observer) = self.context.options.observer.as_ref() {
             let list = self.disk.as_ref().and_then(|disk| disk.persister.member_list_in_use());
             observer.replicas(self.context.own_id, list, &replicas);
             for (member, start) in self.gossip_node.confirmed_farewells() {

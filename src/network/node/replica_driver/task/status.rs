@@ -127,12 +127,11 @@ impl ReplicaDriver {
 
         let durability_conflicts = self.durability.conflicts(&self.context.options.namespaces);
 
-        // The field names are public API, and older than the names that we use here.
         CrdtStatus {
-            spaces: replicas,
-            sights: peers,
-            disputes: durability_conflicts,
-            reserved: self
+            replicas,
+            peers,
+            durability_conflicts,
+            timestamp_limit: self
                 .disk
                 .as_ref()
                 .map_or(UnixMillis(0), |disk| disk.persister.metadata_on_disk().reserved_until),
@@ -150,7 +149,7 @@ fn status_for_raft_driver(known_peer: &KnownPeer) -> GossipPeer {
         is_up: *is_up,
         since_ms: *up_or_down_since_ms,
         // A peer that runs another version may publish metadata that we can't decode.
-        metadata: PublishedMetadata::decode(peer.metadata().clone()).ok(),
+        metadata: PublishedMetadata::decode(peer.metadata.clone()).ok(),
     }
 }
 

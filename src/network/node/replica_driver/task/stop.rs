@@ -61,7 +61,7 @@ impl ReplicaDriver {
             if count > 0 {
                 self.logger.log_unconfirmed_writes(kind, count);
             }
-            if let Some(observer) = self.context.options.observer()
+            if let Some(observer) = self.context.options.observer.as_ref()
                 && let Some(replica) = self.gossip_node.replica(kind)
                 && self.stage == Stage::PassingWritesOn
             {
