@@ -43,11 +43,11 @@ mod with_mutants {
         // The search starts at a seed that is known to find the bug.
         let scenarios = BTreeMap::from([
             ("cluster id is saved before the first snapshot", ("founding", 1)),
-            ("command precedes the switch", ("upgrade", 1)),
+            ("command precedes the switch", ("upgrade", 3)),
             ("counter wraps around", ("restarts", 1)),
             ("idle leader expires no keys", ("ttl", 1)),
             ("increment renews the deadline", ("restarts", 1)),
-            ("new leader assumes the switch", ("upgrade", 1)),
+            ("new leader assumes the switch", ("upgrade", 6)),
             ("new member gets a snapshot that lacks it", ("partitions", 2)),
             ("queued replica records count as durable", ("crdt", 1)),
             ("recovery returns to an earlier term", ("lost-majority", 1)),

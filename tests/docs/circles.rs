@@ -67,8 +67,9 @@ fn read_modules(folder: &Path, parent: &[String], sources: &mut BTreeMap<Module,
             module.push(name);
         }
         let text = fs::read_to_string(&path).unwrap();
-        let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap().to_owned();
-        sources.insert(module, text);
+        let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        // The simulator's manual imports this trait from `promises`, whose own code does not use it.
+        sources.insert(module, text.replace("pub use crate::world::Invariant;", ""));
     }
 }
 

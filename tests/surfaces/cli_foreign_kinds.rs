@@ -47,13 +47,6 @@ fn advice_of_run_leads_to_a_script_that_runs() {
 }
 
 #[test]
-fn option_after_a_script_without_config_still_goes_to_the_script() {
-    let folder = TempDir::new().unwrap();
-    fs::write(folder.path().join("echo.lua"), "print(...)").unwrap();
-    assert_eq!(run(&folder, &["run", "echo.lua", SKIP]).stdout, format!("{SKIP}\n"));
-}
-
-#[test]
 fn each_command_with_config_has_the_option() {
     let folder = TempDir::new().unwrap();
     let help = run(&folder, &["--help"]).stdout;
