@@ -34,7 +34,7 @@ pub struct RunArgs {
     pub script: PathBuf,
 
     /// Arguments of the script, which reads them from `arg` or `...`. To pass on a word that is also
-    /// an option of run, such as --config, write -- before it
+    /// an option of run, such as --config, write -- directly after the script
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub arguments: Vec<OsString>,
 }

@@ -22,8 +22,9 @@ pub(super) fn in_clap_order(
 
     let arguments = words[script + 1..].iter().take_while(|word| *word != "--");
     if let Some(name) = arguments.filter_map(|word| option_of(run, word)).find_map(Arg::get_long) {
-        let message =
-            format!("put --{name} before the script, or after -- to pass it to the script\n");
+        let message = format!(
+            "put --{name} before the script, or write -- directly after the script to pass it on\n"
+        );
         return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
     }
     // After `--`, clap leaves the words unchanged.
