@@ -12,7 +12,7 @@ use plimsoll::value::Encoded;
 
 use crate::replica_restarts::{prints, readyz_says};
 use crate::support::processes::{PATIENCE, Processes};
-use crate::support::program::Signal;
+use crate::support::program::{Signal, run};
 
 const STORE: &str = "app:sessions";
 const DURABLE: &str = "crdt-durable:sessions";
@@ -173,4 +173,44 @@ fn backup_right_after_a_start_has_the_writes_that_the_node_has_missed() {
     cluster.succeed(0, &["backup", "saved"]);
     let backup = std::fs::read(cluster.folder.path().join("saved")).unwrap();
     assert_eq!(String::from_utf8_lossy(&backup).matches("missed-").count(), 2_000);
+}
+
+#[test]
+fn backup_from_a_node_that_has_run_alone_has_the_writes_of_the_returning_member() {
+    let mut cluster = Processes::start();
+    cluster.succeed(0, &["set", STORE, "first", "1"]);
+    cluster.stop_cleanly(0);
+    cluster.succeed(1, &["set", STORE, "missed", "1"]);
+    (1..3).for_each(|node| cluster.kill(node));
+
+    // The node gives up its search for the other members.
+    cluster.run(0);
+    prints(&cluster, 0, &["list", "crdt:other"], "it waits for");
+    let (address, secret) = (cluster.client_address(0), cluster.secret_file());
+    let folder = cluster.folder.path().to_owned();
+    let backup = std::thread::spawn(move || {
+        let secret = secret.to_str().unwrap();
+        run(folder, &["backup", "saved", "--cluster", &address, "--secret-file", secret])
+    });
+    // The command asks for the CRDT stores first, and then waits for a leader.
+    std::thread::sleep(Duration::from_secs(1));
+    cluster.run(1);
+    let ran = backup.join().unwrap();
+    assert_eq!(ran.code, 0, "{ran:?}");
+    let backup = fs::read(cluster.folder.path().join("saved")).unwrap();
+    assert!(String::from_utf8_lossy(&backup).contains("missed"));
+}
+
+#[test]
+fn durable_store_serves_alone_after_a_command_has_opened_its_folder() {
+    let mut cluster = Processes::start();
+    cluster.succeed(0, &["set", STORE, "k", "v"]);
+    (0..3).for_each(|node| readyz_says(&cluster, node, "200 OK"));
+    (0..3).for_each(|node| cluster.stop_cleanly(node));
+
+    // This runs the node without its configuration.
+    let refused = run(&cluster.folder, &["backup", "saved", "--folder", "c/n1/data"]);
+    assert!(refused.stderr.contains("connect to the cluster"), "{refused:?}");
+    cluster.run(0);
+    assert_eq!(cluster.succeed(0, &["get", STORE, "k"]), "v");
 }

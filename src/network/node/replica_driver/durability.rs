@@ -26,6 +26,7 @@ use crate::core::crdt::{MemberId, Replica, ReplicaRejection};
 use crate::core::gossip::ReplicaKind;
 use crate::core::types::error::Error;
 use crate::core::types::keyspace::Keyspace;
+use crate::core::types::limits::CRDT_CLAIMS_MAX;
 use crate::network::node::namespace_settings::{
     NameHash, PackedSetting, hash_name, pack, published_settings, unpack, unpublished_namespaces,
 };
@@ -257,6 +258,24 @@ impl DurabilityDecisions {
                 Stage::Served => _ = settings.insert(pack(*name_hash, kind)),
             }
         }
+        settings
+    }
+
+    /// Returns the choices to save, together with the `saved` ones of namespaces that are not configured now.
+    ///
+    /// A command may run the node of a folder without its configuration, and must not erase what the node knows.
+    pub(super) fn merged_with<'a>(
+        &self,
+        saved: &BTreeSet<PackedSetting>,
+        own_namespaces: impl Iterator<Item = &'a Keyspace>,
+    ) -> BTreeSet<PackedSetting> {
+        let configured = BTreeSet::from_iter(own_namespaces.map(|name| hash_name(name.as_str())));
+        let others = saved.iter().filter(|setting| !configured.contains(&unpack(**setting).0));
+
+        // The file has room for both settings of each namespace that a node can publish.
+        let mut settings = self.decisions_to_save();
+        let room = (2 * CRDT_CLAIMS_MAX).saturating_sub(settings.len());
+        settings.extend(others.take(room));
         settings
     }
 

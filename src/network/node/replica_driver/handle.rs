@@ -26,7 +26,7 @@ use crate::core::types::limits::CRDT_CLOCK_BOUND_MS_DEFAULT;
 use crate::core::types::value::Encoded;
 use crate::network::node::driver_inbox::StatusAsker;
 use crate::network::node::health::Health;
-use crate::network::node::old_entries::old_data_error;
+use crate::network::node::old_entries::{new_store_error, old_data_error};
 use crate::network::protocol::{CrdtStatus, MemberStatus, time_left};
 
 /// Handle through which a program uses the CRDT replicas of a running node. Clones refer to the
@@ -333,9 +333,9 @@ impl CrdtHandle {
         let deadline = Instant::now() + time_limit;
         self.until_served(time_limit).await.map_err(|failure| failure.to_error())?;
 
-        // Only a replica that is copying changes by itself. One that waits for a member needs the operator.
+        // A node that hears nobody counts as copying, because its Raft stores need other members anyway.
         let is_copying = |copies: &PublishedReplicas, kind: ReplicaKind| {
-            *copies.copy_state(kind) == CopyState::Copying
+            !copies.copy_state(kind).is_ready(self.members.borrow().is_sole_voter)
         };
         let has_settled = |copies: &PublishedReplicas| {
             let awaits_old = copies.does_durable_store_wait() && is_copying(copies, kind.other());
@@ -347,7 +347,8 @@ impl CrdtHandle {
         let copies = self.published.borrow().clone();
         let replica = self.replica(kind).await?;
         if is_copying(&copies, kind) {
-            let message = "the node still copies the CRDT stores; try again when it is ready";
+            let message = "the node has not copied the CRDT stores from the other members yet; \
+                           start them, and try again when it is ready";
             return Err(Error::unavailable(message).with_cause(Cause::NotJoined));
         }
         if copies.does_durable_store_wait() {
@@ -417,7 +418,10 @@ impl CrdtHandle {
         // The call itself reports why its replica can't be read.
         let Some(new) = copies.replicas.get(&kind) else { return Ok(None) };
         if copies.waits_for_other_replica(kind, stage) && new.check_readable().is_ok() {
-            return Err(self.explain_with(&copies, kind.other(), ReplicaRejection::NotJoined));
+            return Err(match stage {
+                Stage::New => new_store_error(namespace),
+                _ => self.explain_with(&copies, kind.other(), ReplicaRejection::NotJoined),
+            });
         }
         let Some(old) = copies.replicas.get(&kind.other()) else { return Ok(None) };
         Ok(LeftBehind::find(old.map(), new.map(), namespace, self.wall()))

@@ -81,6 +81,8 @@ impl Run<'_> {
         }
 
         self.write(old, &entries).await?;
+        // A volatile write dies with its node until another node has it.
+        sleep(Duration::from_secs(5)).await;
         self.roll_out_setting(old, None).await?;
         self.until_all_answer(old, &Answer::Serves(entries.clone())).await?;
 

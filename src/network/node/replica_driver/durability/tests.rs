@@ -2,7 +2,6 @@
 
 use super::ReplicaKind::{Durable, Volatile};
 use super::*;
-use crate::core::types::limits::CRDT_CLAIMS_MAX;
 use Expected::{Final, Preliminary};
 use TestedNode::{BootstrapMember, Newcomer};
 

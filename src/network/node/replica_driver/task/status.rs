@@ -69,7 +69,7 @@ impl ReplicaDriver {
         let now = self.context.options.clock.now();
         let own_namespaces = self.context.options.namespaces.keys();
         let is_any_waiting =
-            decisions.find_stages(own_namespaces, saved, |kind, namespace, stage| {
+            decisions.find_stages(own_namespaces.clone(), saved, |kind, namespace, stage| {
                 let old = self.gossip_node.replica(kind.other());
                 !stage.waits_for(old, self.joining.contains(&kind.other()))
                     && old.is_some_and(|old| old.map().live_count(namespace, now) == 0)
@@ -78,7 +78,7 @@ impl ReplicaDriver {
         // Save the decisions that must survive a restart.
         // A newcomer follows the others until it has saved their choice.
         let has_settled = unheard_members == 0 && !is_any_waiting;
-        let persistent_decisions = decisions.decisions_to_save();
+        let persistent_decisions = decisions.merged_with(saved, own_namespaces);
         persister.save_decisions_and_newcomer_flag(persistent_decisions, has_settled);
         if decisions != *self.durability {
             self.durability = Arc::new(decisions);
