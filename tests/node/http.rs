@@ -525,6 +525,11 @@ async fn engine_serves_http_until_it_is_closed() {
     drop(watch);
     assert_eq!(Metrics::of(address).await.value("plimsoll_watches"), 0.0);
     engine.close().await;
+    // A child of another test holds a copy of the listener until its `exec`, but answers nothing.
+    if let Ok(mut stream) = TcpStream::connect(address).await {
+        _ = stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").await;
+        timeout(PATIENCE, stream.read_u8()).await.expect("the listener closes").unwrap_err();
+    }
     let error = TcpStream::connect(address).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
 }

@@ -320,7 +320,7 @@ fn script_can_sleep_while_its_entries_expire() {
         time.sleep('60ms')
         time.sleep(0.001)
         print(records:has('short'), records:has('long'))";
-    let ran = script(&folder, source, &["--actor", "not an option of run here"]);
+    let ran = script(&folder, source, &[]);
     assert_eq!((ran.code, ran.stdout.as_str()), (0, "false\ttrue\n"), "{ran:?}");
     assert_eq!(run(&folder, &["has", "app:records", "long"]).stdout, "true\n");
 }

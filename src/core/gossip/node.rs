@@ -304,7 +304,7 @@ impl Node {
     /// Returns a time later than every write of this node, or None if no replica has started.
     ///
     /// After a clean stop, the caller may restart the replicas with this time as
-    /// [`StartOptions::reserved`](crate::crdt::StartOptions::reserved). Their clocks then need not
+    /// [`StartOptions::saved_timestamp_limit`](crate::crdt::StartOptions::saved_timestamp_limit). Their clocks then need not
     /// jump ahead over timestamps that were never used.
     #[must_use]
     pub fn first_unused_time(&self) -> Option<UnixMillis> {

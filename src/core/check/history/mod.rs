@@ -368,7 +368,7 @@ pub enum MaintenanceKind {
 pub enum Step {
     /// Index into [`History::calls`].
     Call(u32),
-    /// Index into [`History::upkeep`], the list of the store's maintenance work.
+    /// Index into [`History::maintenance`], the list of the store's maintenance work.
     Upkeep(u32),
 }
 

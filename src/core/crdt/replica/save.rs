@@ -40,7 +40,7 @@ impl Replica {
     /// Returns an upper bound on the timestamps of all writes that this replica has made.
     ///
     /// After a clean stop, the caller may restart the replica with this bound as
-    /// [`StartOptions::reserved`](super::StartOptions::reserved). The clock then need not jump
+    /// [`StartOptions::saved_timestamp_limit`](super::StartOptions::saved_timestamp_limit). The clock then need not jump
     /// ahead over timestamps that were never used.
     #[must_use]
     pub fn timestamp_upper_bound(&self) -> UnixMillis {
