@@ -25,7 +25,7 @@
 //!     called_at: 10,
 //!     returned_at: Some(20),
 //!     outcome: CallResult::Ok(ReturnValue::Present(true)),
-//!     label: None,
+//!     log_position: None,
 //! };
 //! let history = History { calls: vec![call], ..History::default() };
 //! let Verdict::Violated(violation) = judge(&history) else { panic!("expected a violation") };
