@@ -23,14 +23,6 @@ pub(crate) enum CopyState {
 
 #[cfg(feature = "node")]
 impl CopyState {
-    /// Returns true if the replica in this state has no data yet, and the running members may have some.
-    ///
-    /// A node that hears nobody must assume that the others run behind a partition.
-    pub fn is_joining(&self, replica: &Replica, is_sole_voter: bool) -> bool {
-        let may_get_data = !self.is_ready(is_sole_voter);
-        may_get_data && replica.check_readable() == Err(ReplicaRejection::NotJoined)
-    }
-
     /// Returns true if the node is ready, given that a Raft majority has responded.
     pub fn is_ready(&self, is_sole_voter: bool) -> bool {
         match self {

@@ -2,7 +2,7 @@
 
 use crate::core::crdt::{LeftBehind, MoveState};
 use crate::core::gossip::ReplicaKind;
-use crate::core::types::error::{Cause, Error};
+use crate::core::types::error::Error;
 
 /// Returns the error for a call on a store in the replica `kind`, which has left entries behind.
 pub(super) fn old_data_error(kind: ReplicaKind, namespace: &str, left: &LeftBehind) -> Error {
@@ -75,15 +75,6 @@ pub(super) fn unused_replica_error(kind: ReplicaKind, namespace: &str) -> Error 
         store_name(kind, namespace)
     );
     Error::invalid(message).with_detail("reason", "old_data")
-}
-
-/// Returns the error for a call on a store that this node has never served, before it can look for old entries.
-pub(super) fn new_store_error(namespace: &str) -> Error {
-    let message = format!(
-        "this node has never served the namespace {namespace}, and first copies the data of the \
-         running members; start another member, and try again"
-    );
-    Error::unavailable(message).with_cause(Cause::NotJoined)
 }
 
 fn drop_command(store: &str) -> String {

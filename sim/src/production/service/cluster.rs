@@ -9,6 +9,7 @@ use madsim::task::NodeId as ProcessId;
 use madsim::time::{sleep, timeout};
 use plimsoll::client::{Client, ClientOptions};
 use plimsoll::cluster::{ClusterAccess, ClusterSession};
+use plimsoll::crdt::Replica;
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::keyspace::Keyspace;
 use plimsoll::limits::HTTP_PROBE_MS_MAX;
@@ -43,6 +44,9 @@ const LARGE_BYTES_MIN: u64 = 100_000;
 
 /// Time for which the manual promises that a farewell counts, less the time of a replacement.
 const FAREWELL_TIME: Duration = Duration::from_secs(4 * 60);
+
+/// Time for which `plimsoll backup` waits until its node has copied the CRDT stores.
+const BACKUP_WAIT: Duration = Duration::from_secs(25);
 
 pub type Checked<T = ()> = Result<T, Violation>;
 
@@ -240,6 +244,12 @@ impl Cluster {
         let Machine { host, node, .. } = &self.machines[usize::from(index)];
         let (_, readiness) = node.clone().expect("the node runs");
         run_in(host.process, async move { readiness.check().await }).await
+    }
+
+    /// Returns the durable CRDT replica that a backup from a node contains.
+    pub async fn replica_for_backup(&self, index: u8) -> plimsoll::Result<Replica> {
+        let (process, node) = (self.machines[usize::from(index)].host.process, self.handle(index));
+        run_in(process, async move { node.crdt().replica_for_backup(BACKUP_WAIT).await }).await
     }
 
     /// Fails unless a node answers the question of `/livez`, `/metrics` and `status` in time.

@@ -46,6 +46,12 @@ pub(crate) const CHANGED_SETTING_HIDES_NOTHING: Promise = Promise {
                a move that is given up loses none",
 };
 
+pub(crate) const BACKUP_IS_WHOLE: Promise = Promise {
+    name: "a backup is whole",
+    sentence: "a backup from a node that has just started has the durable CRDT writes that the node has \
+               missed, or fails",
+};
+
 pub(crate) const READY_MEANS_SERVING: Promise = Promise {
     name: "ready means serving",
     sentence: "a node that cannot serve its clients stops being ready",

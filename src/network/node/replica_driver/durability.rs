@@ -190,17 +190,15 @@ impl MemberSettings<'_> {
 
 impl Stage {
     /// Returns true if a store has to wait until the node has fetched the `other` replica.
-    pub fn waits_for(self, other: Option<&Replica>, is_joining: bool) -> bool {
-        match self {
-            // Among members that hear each other, a new store does not depend on one that is away.
-            Self::New => is_joining,
-            Self::Changed => {
-                other.is_none_or(|other| other.check_readable() == Err(ReplicaRejection::NotJoined))
-            }
-            // A durable store stays available on a node that starts alone.
-            Self::Served => false,
-        }
+    pub fn waits_for(self, other: Option<&Replica>) -> bool {
+        // A durable store that has served stays available on a node that starts alone.
+        self != Self::Served && is_joining(other)
     }
+}
+
+/// Returns true if a replica has not received the data of the other members yet.
+pub(super) fn is_joining(replica: Option<&Replica>) -> bool {
+    replica.is_none_or(|replica| replica.check_readable() == Err(ReplicaRejection::NotJoined))
 }
 
 /// Returns the storage mode (durable or volatile) that most of the members heard so far have voted

@@ -1,7 +1,7 @@
 //! Handle of the CRDT replicas. It sends writes to the background task that runs the replicas, and
 //! reads from copies that this task publishes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use crate::core::types::limits::CRDT_CLOCK_BOUND_MS_DEFAULT;
 use crate::core::types::value::Encoded;
 use crate::network::node::driver_inbox::StatusAsker;
 use crate::network::node::health::Health;
-use crate::network::node::old_entries::{new_store_error, old_data_error};
+use crate::network::node::old_entries::old_data_error;
 use crate::network::protocol::{CrdtStatus, MemberStatus, time_left};
 
 /// Handle through which a program uses the CRDT replicas of a running node. Clones refer to the
@@ -72,8 +72,6 @@ pub(in crate::network::node) struct PublishedReplicas {
     pub durability: Arc<DurabilityDecisions>,
     /// State of each replica, in the order of [`REPLICA_KINDS`].
     pub copy_states: [CopyState; 2],
-    /// The replicas that have no data yet, while the running members may have some.
-    pub joining: BTreeSet<ReplicaKind>,
     pub is_leaving: bool,
     /// Reason why the replicas have stopped. None while they run.
     pub stop_reason: Option<String>,
@@ -101,7 +99,7 @@ impl PublishedReplicas {
 
     /// Returns true while the node can't know whether a store has left entries in the other replica.
     fn waits_for_other_replica(&self, kind: ReplicaKind, stage: Stage) -> bool {
-        stage.waits_for(self.replicas.get(&kind.other()), self.joining.contains(&kind.other()))
+        stage.waits_for(self.replicas.get(&kind.other()))
     }
 }
 
@@ -326,8 +324,9 @@ impl CrdtHandle {
 
     /// Returns the durable replica for a backup, once it has what the members within reach had when this node started.
     ///
+    /// # Errors
     /// Fails if that takes longer than `time_limit`, or if a durable store still has entries in the volatile replica.
-    pub(crate) async fn replica_for_backup(&self, time_limit: Duration) -> Result<Replica> {
+    pub async fn replica_for_backup(&self, time_limit: Duration) -> Result<Replica> {
         let kind = ReplicaKind::Durable;
         self.check_node_has_replicas()?;
         let deadline = Instant::now() + time_limit;
@@ -418,10 +417,10 @@ impl CrdtHandle {
         // The call itself reports why its replica can't be read.
         let Some(new) = copies.replicas.get(&kind) else { return Ok(None) };
         if copies.waits_for_other_replica(kind, stage) && new.check_readable().is_ok() {
-            return Err(match stage {
-                Stage::New => new_store_error(namespace),
-                _ => self.explain_with(&copies, kind.other(), ReplicaRejection::NotJoined),
-            });
+            let cause = self.explain_with(&copies, kind.other(), ReplicaRejection::NotJoined);
+            return Err(
+                cause.context(format_args!("the namespace {namespace} may have old entries"))
+            );
         }
         let Some(old) = copies.replicas.get(&kind.other()) else { return Ok(None) };
         Ok(LeftBehind::find(old.map(), new.map(), namespace, self.wall()))

@@ -5,9 +5,11 @@
 //! runs, the store begins beside outdated entries, such as the copy of 0.1.3 left behind.
 //!
 //! After each step, programs with either setting list the store on every node. Each gets an error, or
-//! exactly the current entries.
+//! exactly the current entries. `partitions` has the steps in which a node lacks data.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod partitions;
+
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use madsim::time::sleep;
@@ -19,7 +21,6 @@ use plimsoll::store::{StoreHandle, WallClock};
 use plimsoll::value::Value;
 
 use super::{Rollout, Run, START_TIME};
-use crate::production::proxy::Link;
 use crate::production::runtime::now;
 use crate::production::service::cluster::Checked;
 use crate::promises::{CHANGED_SETTING_HIDES_NOTHING, Violation};
@@ -76,15 +77,19 @@ impl Run<'_> {
         self.cluster.journal.note_plan(&format!("a {} store changes its setting", old.as_str()));
         let key_count = self.cluster.rng.between(2, 12);
         let entries = Entries::from_iter((0..key_count).map(|n| (format!("key-{n}"), "x".into())));
-        if self.cluster.rng.percent(40) {
+        if self.cluster.rng.percent(if old == Volatile { 25 } else { 45 }) {
             return self.change_beside_leftovers(old, new, entries).await;
         }
 
         self.write(old, &entries).await?;
         // A volatile write dies with its node until another node has it.
         sleep(Duration::from_secs(5)).await;
-        self.roll_out_setting(old, None).await?;
-        self.until_all_answer(old, &Answer::Serves(entries.clone())).await?;
+        if old == Volatile && self.cluster.rng.percent(65) {
+            self.configure_beside_the_last_copy(&entries).await?;
+        } else {
+            self.roll_out_setting(old, None).await?;
+            self.until_all_answer(old, &Answer::Serves(entries.clone())).await?;
+        }
 
         self.roll_out_setting(new, Some(&entries)).await?;
         self.expect_refusals(new, &entries).await?;
@@ -234,7 +239,11 @@ impl Run<'_> {
         self.delete(node, Who::Operator, old, keys).await?;
         self.until_all_answer(new, &Answer::Serves(entries.clone())).await?;
 
-        self.delete(node, Who::Program, new, entries.keys().cloned().collect()).await?;
+        let mut entries = entries.clone();
+        if new == ReplicaKind::Durable {
+            self.back_up_after_an_absence(&mut entries).await?;
+        }
+        self.delete(node, Who::Program, new, entries.into_keys().collect()).await?;
         self.until_all_answer(new, &Answer::Serves(Entries::new())).await
     }
 
@@ -261,35 +270,6 @@ impl Run<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Restarts a node behind a partition, and lists the store there until the partition heals.
-    async fn restart_in_isolation(&mut self, entries: &Entries) -> Checked {
-        let nodes = self.cluster.running();
-        let node = self.cluster.rng.pick(&nodes);
-        self.stop(node).await?;
-        // An outage that the stop has begun ends by opening all links.
-        sleep(Duration::from_secs(1)).await;
-
-        self.cluster.journal.note(Some(node), "starts while it is cut off from the other nodes");
-        let others = nodes.into_iter().filter(|other| *other != node);
-        let links = others.map(|to| Link { from: node, to });
-        let both_ways = BTreeSet::from_iter(links.flat_map(|link| [link, link.reversed()]));
-        self.cluster.proxy.set_blocked_links(both_ways);
-        self.start(node).await;
-        // A long partition outlasts each timeout after which the node takes a member for absent.
-        let heals_at = now() + Duration::from_secs(self.cluster.rng.pick(&[0, 8, 25]));
-        loop {
-            sleep(Duration::from_millis(self.cluster.rng.between(100, 1_000))).await;
-            self.expect_nothing_but(entries, &[node]).await?;
-            if now() > heals_at {
-                break;
-            }
-        }
-
-        self.cluster.proxy.end_faults();
-        self.cluster.until_ready(node, START_TIME).await?;
-        self.expect_spread_votes().await
     }
 
     /// Checks that no move begins while a member is away, which may have durable writes of its own.

@@ -127,7 +127,6 @@ impl ReplicaDriver {
             replicas,
             durability,
             copy_states: REPLICA_KINDS.map(|kind| self.gossip_node.copy_state(kind)),
-            joining: self.joining.clone(),
             is_leaving: self.is_leaving,
             stop_reason: None, // We're still running.
         });

@@ -11,7 +11,7 @@ use crate::core::types::clock::{Now, UnixMillis};
 use crate::network::node::metadata::{GossipPeer, GossipView, PublishedMetadata};
 use crate::network::node::namespace_settings::{PackedSetting, unpack};
 use crate::network::node::replica_driver::REPLICA_KINDS;
-use crate::network::node::replica_driver::durability::MemberSettings;
+use crate::network::node::replica_driver::durability::{MemberSettings, is_joining};
 use crate::network::protocol::{CrdtStatus, PeerStatus, ReplicaStatus};
 
 impl ReplicaDriver {
@@ -71,7 +71,7 @@ impl ReplicaDriver {
         let is_any_waiting =
             decisions.find_stages(own_namespaces.clone(), saved, |kind, namespace, stage| {
                 let old = self.gossip_node.replica(kind.other());
-                !stage.waits_for(old, self.joining.contains(&kind.other()))
+                !stage.waits_for(old)
                     && old.is_some_and(|old| old.map().live_count(namespace, now) == 0)
             });
 
@@ -85,14 +85,9 @@ impl ReplicaDriver {
         }
     }
 
-    /// Returns the replicas that have no data yet, while the running members may have some.
     pub(super) fn joining_replicas(&self) -> BTreeSet<ReplicaKind> {
-        let is_sole_voter = self.context.members.borrow().is_sole_voter;
-        let is_joining = |kind: &ReplicaKind| {
-            let Some(replica) = self.gossip_node.replica(*kind) else { return true };
-            self.gossip_node.copy_state(*kind).is_joining(replica, is_sole_voter)
-        };
-        REPLICA_KINDS.into_iter().filter(is_joining).collect()
+        let replica_of = |kind: &ReplicaKind| self.gossip_node.replica(*kind);
+        REPLICA_KINDS.into_iter().filter(|kind| is_joining(replica_of(kind))).collect()
     }
 
     /// Tells the Raft driver which members it may remove.
