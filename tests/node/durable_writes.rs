@@ -186,7 +186,8 @@ fn backup_from_a_node_that_has_run_alone_has_the_writes_of_the_returning_member(
     // The node gives up its search for the other members.
     cluster.run(0);
     prints(&cluster, 0, &["list", "crdt:other"], "it waits for");
-    let (address, secret) = (cluster.client_address(0), cluster.secret_file());
+    let address = cluster.client_address(0);
+    let secret = cluster.secret_file();
     let folder = cluster.folder.path().to_owned();
     let backup = std::thread::spawn(move || {
         let secret = secret.to_str().unwrap();

@@ -1,7 +1,7 @@
-//! Keeps a folder in a format version that all of its processes can open.
+//! Tracks whether a folder is used by a process that does not know the newest format version.
 //!
-//! Any process of a folder may have to take its node over, so one new command must not lock out the
-//! workers of an older release. The Raft node decides on switches (`src/core/raft/node/format.rs`).
+//! Any process of a folder may have to take its node over, so a switch beyond [`OLDEST_PEER_FORMAT`] has to wait for
+//! such a process. No such version exists yet. The Raft node decides on switches (`src/core/raft/node/format.rs`).
 
 use tokio::sync::watch;
 
