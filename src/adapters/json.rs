@@ -109,7 +109,9 @@ fn convert(value: &Value) -> Result<Json, EncodeError> {
         Value::Boolean(boolean) => Json::Bool(*boolean),
         Value::Integer(integer) => Json::Number((*integer).into()),
         Value::Float(float) => number(*float).map_err(EncodeError::new)?.into(),
-        Value::String(bytes) => string(bytes).map_err(EncodeError::new)?.into(),
+        Value::String(bytes) | Value::Bytes(bytes) => {
+            string(bytes).map_err(EncodeError::new)?.into()
+        }
         Value::Table(table) => convert_table(table)?,
     })
 }

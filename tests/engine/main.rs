@@ -14,6 +14,7 @@ mod support {
     pub mod mutants;
     pub mod policies;
     pub mod search;
+    pub mod shapes;
     pub mod writes;
 }
 

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use plimsoll::json::payload::{decode_shaped, encode_shaped};
+use plimsoll::json::payload::{decode, encode};
 use plimsoll::store::MemoryStore;
-use plimsoll::value::{Moves, Shape, from_value, merge_documents, merge_moved, to_value};
+use plimsoll::value::{Moves, from_value, merge_documents, merge_moved, to_value};
 use plimsoll::{ErrorKind, MemoryOptions, Outcome, Result, StoreHandle, Value};
 use proptest::collection::vec;
 use proptest::option;
@@ -14,16 +14,17 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::support::search::search;
+use crate::support::shapes::without_shape;
 
 /// Parses JSON with single quotes, in which `BYTES` stands for the bytes `a`.
-fn document(json: &str) -> (Value, Shape) {
+fn document(json: &str) -> Value {
     let json = json.replace("BYTES", "{'$plimsoll':'bytes','hex':'61'}").replace('\'', "\"");
-    decode_shaped(json.as_bytes()).unwrap()
+    decode(json.as_bytes()).unwrap()
 }
 
 fn normalized(json: &str) -> String {
-    let (value, shape) = document(json);
-    String::from_utf8(encode_shaped(&value, &shape).unwrap()).unwrap()
+    let value = document(json);
+    String::from_utf8(encode(&value).unwrap()).unwrap()
 }
 
 /// Returns the JSON after an update, or the message of a rejection, which must have written nothing.
@@ -33,8 +34,8 @@ async fn after(
     update: impl AsyncFnOnce(&StoreHandle) -> Result<()>,
 ) -> std::result::Result<String, String> {
     let store = StoreHandle::new("app:teams", MemoryStore::open(MemoryOptions::default()));
-    let (value, shape) = document(stored);
-    let before = store.put_shaped("k", value, &shape, Default::default()).await.unwrap();
+    let value = document(stored);
+    let before = store.put("k", value, Default::default()).await.unwrap();
     let result = update(&store).await;
     let read = store.read("k").await.unwrap();
     let entry = read.found.unwrap();
@@ -43,7 +44,7 @@ async fn after(
         assert_eq!(entry.version, before.version);
         return Err(error.message().to_owned());
     }
-    let json = encode_shaped(&entry.value, read.shapes.get(&entry.key)).unwrap();
+    let json = encode(&entry.value).unwrap();
     Ok(String::from_utf8(json).unwrap())
 }
 
@@ -240,19 +241,23 @@ type Update = fn(&str, &Value) -> std::result::Result<String, String>;
 /// The function returns what it can see of `expected`, which must then be stored.
 #[track_caller]
 fn assert_written(update: Update, stored: &str, expected: &str) {
-    assert_eq!(update(stored, &document(expected).0), Ok(normalized(expected)), "{stored}");
+    assert_eq!(
+        update(stored, &without_shape(&document(expected))),
+        Ok(normalized(expected)),
+        "{stored}"
+    );
 }
 
 #[track_caller]
 fn assert_rejected(update: Update, stored: &str, returned: &str, fields: &str) {
-    let message = update(stored, &document(returned).0).unwrap_err();
+    let message = update(stored, &without_shape(&document(returned))).unwrap_err();
     assert!(message.contains(&format!("({fields})")), "{message}");
 }
 
 #[test]
 fn rejection_names_the_list_the_fields_and_the_remedy() {
     let stored = "{'members':[{'name':'bob','admin':false},{'name':'ann','admin':true,'key':'x'}]}";
-    let returned = document("{'members':[{'name':'bob'},{'name':'eve'}]}").0;
+    let returned = without_shape(&document("{'members':[{'name':'bob'},{'name':'eve'}]}"));
     assert_eq!(
         after_update_as::<BTreeMap<String, Vec<Member>>>(stored, &returned).unwrap_err(),
         "value.members: the update can't tell which items the function has edited, moved or \

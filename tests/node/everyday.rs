@@ -109,7 +109,7 @@ pub(crate) async fn counter_of_two_processes_costs_one_entry_for_each_step() {
     update.read().await.unwrap();
     let reset = async {
         sleep(Duration::from_millis(20)).await;
-        assert!(update.write(0.into(), &Default::default()).await.unwrap().is_some());
+        assert!(update.write(0.into()).await.unwrap().is_some());
     };
     assert_eq!(tokio::join!(own.increment("n", 1, options), reset).0, Ok(1));
 }

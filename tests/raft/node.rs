@@ -15,7 +15,7 @@ use plimsoll::raft::{
     Request, RequestId, Role, Success, force_new_cluster,
 };
 use plimsoll::storage::{Batch, HardState, SnapshotMeta, StoredEntry};
-use plimsoll::value::{Encoded, Shape, Value};
+use plimsoll::value::{Encoded, Value};
 use raft::eraftpb::MessageType;
 
 const A: RaftId = RaftId(1);
@@ -23,12 +23,12 @@ const B: RaftId = RaftId(2);
 const C: RaftId = RaftId(3);
 
 fn put(key: &str, value: &str) -> Action {
-    put_with(key, value, &Shape::Implied, None)
+    put_with(key, value.into(), None)
 }
 
-fn put_with(key: &str, value: &str, shape: &Shape, ttl: Option<Ttl>) -> Action {
+fn put_with(key: &str, value: Value, ttl: Option<Ttl>) -> Action {
     let key = QualifiedKey::new(&Keyspace::new("app").unwrap(), &Key::new(key).unwrap());
-    let value = Encoded::with_shape(&Value::from(value), shape).unwrap();
+    let value = Encoded::new(&value).unwrap();
     Action::Write {
         write: Write::Put { key, value, ttl, condition: Condition::None },
         make_room: false,
@@ -111,7 +111,7 @@ pub(crate) fn exact_deadline_stays_if_all_nodes_sleep_while_it_is_forwarded() {
     }
     let now = cluster.now(follower).wall;
     let deadline = now.after(90_000);
-    let put = put_with("k", "v", &Shape::Implied, Some(Ttl::until(deadline, now)));
+    let put = put_with("k", "v".into(), Some(Ttl::until(deadline, now)));
     cluster.request(follower, Request::Write(Command::new(put)), 90_000);
     cluster.now_ms += 60_000;
     cluster.deliver();
@@ -133,12 +133,13 @@ fn leader_switches_each_older_format_before_its_first_command_while_a_member_is_
         let deadline = now.after(60_000);
         // The client's clock is fast, so the milliseconds alone would end the entry early.
         let ttl = Ttl::until(deadline, now.after(50_000));
-        write(&mut cluster, B, put_with("k", "v", &Shape::Bytes, Some(ttl)));
+        let shaped = Value::Bytes("v".into());
+        write(&mut cluster, B, put_with("k", shaped.clone(), Some(ttl)));
 
         let machine = cluster.node(B).machine();
         let record = machine.get(KeyRef { keyspace: "app", key: b"k" }, now).unwrap();
         assert_eq!(machine.format(), NEWEST_FORMAT);
-        assert_eq!((record.value.shape(), record.deadline), (Shape::Bytes, Some(deadline)));
+        assert_eq!((record.value.decode(), record.deadline), (shaped, Some(deadline)));
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use plimsoll::entry::{Read, ReadPurpose};
 use plimsoll::policy::Rights;
 use plimsoll::store::{Backend, MemoryStore, Store};
 use plimsoll::{
@@ -49,8 +50,8 @@ impl Store for Remote {
         Info { backend: Backend::Sql, watch: self.has_watches, ..self.store.info() }
     }
 
-    async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
-        self.call(0, self.store.entry(key)).await
+    async fn read(&self, key: &Key, purpose: ReadPurpose) -> Result<Read<Option<Entry>>> {
+        self.call(0, self.store.read(key, purpose)).await
     }
 
     async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
@@ -61,8 +62,8 @@ impl Store for Remote {
         self.call(1, self.store.delete(key, if_version)).await
     }
 
-    async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
-        self.store.list(query, rights).await
+    async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
+        self.store.read_page(query, rights).await
     }
 
     async fn watch(&self, query: &WatchQuery, rights: &Rights) -> Result<Watch> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use plimsoll::clock::{Clock, UnixMillis};
 use plimsoll::config::{Config, LoadOptions};
-use plimsoll::entry::{Entry, Key, ListQuery, Page, PutOptions, Version};
+use plimsoll::entry::{Entry, Key, ListQuery, Page, PutOptions, Read, ReadPurpose, Version};
 use plimsoll::error::{Error, ErrorKind, Outcome, Result};
 use plimsoll::limits::{LOCK_RELEASE_MS_MAX, LOCK_TTL_MS_MIN};
 use plimsoll::policy::Rights;
@@ -240,9 +240,9 @@ impl Store for Faulty {
         self.store.info()
     }
 
-    async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
+    async fn read(&self, key: &Key, purpose: ReadPurpose) -> Result<Read<Option<Entry>>> {
         self.check_up()?;
-        self.store.entry(key).await
+        self.store.read(key, purpose).await
     }
 
     async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
@@ -253,8 +253,8 @@ impl Store for Faulty {
         self.write(self.store.delete(key, if_version)).await
     }
 
-    async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
-        self.store.list(query, rights).await
+    async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
+        self.store.read_page(query, rights).await
     }
 
     async fn watch(&self, query: &WatchQuery, rights: &Rights) -> Result<Watch> {

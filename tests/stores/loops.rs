@@ -7,7 +7,6 @@ use plimsoll::json::payload;
 use plimsoll::limits::VALUE_BYTES_MAX;
 use plimsoll::protocol::Phase;
 use plimsoll::store::MemoryStore;
-use plimsoll::value::Shape;
 use plimsoll::{
     Config, ErrorKind, MemoryOptions, Outcome, Plimsoll, StoreHandle, Ttl, UpdateOptions, blocking,
 };
@@ -16,6 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::helpers::kinds::{Fixture, Kind};
 use crate::locks::{Fault, Faulty};
+use crate::support::shapes::without_shape;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -107,7 +107,7 @@ async fn update_that_hangs_blocks_its_key_only_until_its_timeout() {
     hanging.read().await.unwrap();
     assert_eq!(store.increment("n", 1, within(1)).await.unwrap_err().kind(), ErrorKind::Timeout);
     assert_eq!((store.increment("n", 1, within(9)).await, start.elapsed().as_secs()), (Ok(1), 5));
-    let error = hanging.write(9.into(), &Shape::Implied).await.unwrap_err();
+    let error = hanging.write(9.into()).await.unwrap_err();
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::Timeout, Some(Outcome::None)));
 }
 
@@ -152,22 +152,16 @@ async fn failed_batches_say_how_much_is_written() {
 }
 
 /// Returns the document that an update of the key `k` makes of a stored one.
-async fn updated(
-    store: &StoreHandle,
-    stored: &str,
-    update: impl Future,
-) -> (plimsoll::Value, Shape) {
-    let (value, shape) = document(stored);
-    store.put_shaped("k", value, &shape, Default::default()).await.unwrap();
+async fn updated(store: &StoreHandle, stored: &str, update: impl Future) -> plimsoll::Value {
+    let value = document(stored);
+    store.put("k", value, Default::default()).await.unwrap();
     update.await;
-    let read = store.read("k").await.unwrap();
-    let entry = read.found.unwrap();
-    (entry.value, read.shapes.get(&entry.key).clone())
+    store.get("k").await.unwrap().unwrap()
 }
 
-fn document(json: &str) -> (plimsoll::Value, Shape) {
+fn document(json: &str) -> plimsoll::Value {
     let json = json.replace("BYTES", "{'$plimsoll':'bytes','hex':'61'}").replace('\'', "\"");
-    payload::decode_shaped(json.as_bytes()).unwrap()
+    payload::decode(json.as_bytes()).unwrap()
 }
 
 #[tokio::test]
@@ -193,17 +187,34 @@ async fn update_keeps_what_its_function_cannot_see() {
         let fixture = Fixture::open(kind, 0).await;
         let store = fixture.acquire();
         for (stored, new) in cases {
-            let update = store.update("k", within(9), |_| Ok(document(new).0));
+            let update = store.update("k", within(9), |_| Ok(without_shape(&document(new))));
             assert_eq!(updated(&store, stored, update).await, document(new), "{kind:?}");
         }
     }
 }
 
 #[tokio::test]
-async fn update_empties_a_list_in_a_store_without_shapes() {
-    let (_faulty, store) = Faulty::open();
-    let update = store.update("k", within(9), |_| Ok(plimsoll::Value::table()));
-    assert_eq!(updated(&store, "[1]", update).await, document("{}"));
+async fn update_writes_the_shapes_that_its_function_returns() {
+    let store = StoreHandle::new("app:jobs", MemoryStore::open(MemoryOptions::default()));
+    for (stored, new) in [
+        ("{'a':1,'b':{},'c':'a'}", "{'a':null,'b':[],'c':BYTES}"),
+        ("[1,null]", "[1,null,2]"),
+        ("[1]", "{'$plimsoll':'table','i:1':1}"),
+        ("[{'n':1,'a':null}]", "[{'n':2,'a':null}]"),
+        ("[{'n':1,'a':null}]", "[{'n':1,'a':null},{'n':2}]"),
+        // Only their shapes tell these items apart.
+        (
+            "[{'n':1,'a':null},{'n':1,'b':null},{'n':1}]",
+            "[{'n':1},{'n':1,'b':null},{'n':1,'a':null}]",
+        ),
+        ("['a',BYTES]", "[BYTES,'a']"),
+    ] {
+        let update = store.update("k", within(9), |old| {
+            assert_eq!(old, Some(document(stored)));
+            Ok(document(new))
+        });
+        assert_eq!(updated(&store, stored, update).await, document(new));
+    }
 }
 
 #[cfg(feature = "serde")]

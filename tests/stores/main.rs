@@ -22,6 +22,7 @@ mod support {
     pub mod program;
     pub mod reach;
     pub mod search;
+    pub mod shapes;
     pub mod wait;
     pub mod writes;
 }

@@ -12,7 +12,7 @@ pub fn expression(value: &Value) -> String {
         Value::Integer(i64::MIN) => "math.mininteger".to_owned(),
         Value::Integer(integer) => integer.to_string(),
         Value::Float(float) => float_expression(*float),
-        Value::String(bytes) => string_expression(bytes),
+        Value::String(bytes) | Value::Bytes(bytes) => string_expression(bytes),
         Value::Table(table) => {
             let mut text = String::from("{");
             for value in table.array() {

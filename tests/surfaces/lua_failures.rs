@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use plimsoll::entry::{
-    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Version,
+    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, ReadPurpose, Version,
 };
 use plimsoll::error::{Error, ErrorKind, Outcome, Result};
+use plimsoll::kv::SessionStamp;
 use plimsoll::kv_api::Namespaces;
 use plimsoll::lua::mlua::{AnyUserData, Function, Table};
 use plimsoll::lua::{error_value, handle_value, install_kv};
@@ -44,7 +45,7 @@ impl Store for Failing {
         info
     }
 
-    async fn entry(&self, _: &Key) -> Result<Option<Entry>> {
+    async fn read(&self, _: &Key, _: ReadPurpose) -> Result<Read<Option<Entry>>> {
         self.fail().await
     }
 
@@ -56,11 +57,15 @@ impl Store for Failing {
         self.fail().await
     }
 
-    async fn list(&self, _: &ListQuery, _: &Rights) -> Result<Page> {
+    async fn read_page(&self, _: &ListQuery, _: &Rights) -> Result<Read<Page>> {
         self.fail().await
     }
 
-    async fn transact(&self, _: &[Operation]) -> Result<Vec<OperationResult>> {
+    async fn transact(
+        &self,
+        _: Option<SessionStamp>,
+        _: &[Operation],
+    ) -> Result<Vec<OperationResult>> {
         self.fail().await
     }
 

@@ -52,6 +52,7 @@ mod kv_seed_blocks;
 mod lock_proof;
 mod lua_bad_input;
 mod lua_blocking;
+mod lua_documents;
 mod lua_errors;
 mod lua_failures;
 mod lua_modules;

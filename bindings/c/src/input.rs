@@ -3,11 +3,11 @@
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::{ptr, slice};
 
-use plimsoll::entry::{Condition, Key, Operation, PutOptions, Shapes, Ttl, Version};
+use plimsoll::entry::{Condition, Key, Operation, PutOptions, Ttl, Version};
 use plimsoll::error::{Error, Result};
 use plimsoll::json::{self, payload};
 use plimsoll::limits::{TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX};
-use plimsoll::value::{Shape, Value};
+use plimsoll::value::Value;
 use plimsoll_bindings::condition;
 
 use crate::call::{Canceled, plimsoll_cancel_t};
@@ -36,7 +36,7 @@ impl Text {
     }
 
     /// Parses the text as a JSON document. Fails rather than round a number.
-    pub fn document(&self) -> Result<(Value, Shape)> {
+    pub fn document(&self) -> Result<Value> {
         let text = self.required("json")?;
         let text = json::check(text.strip_prefix('\u{feff}').unwrap_or(text).as_bytes())?;
         json::check_numbers(text)?;
@@ -58,14 +58,14 @@ pub fn required<T>(name: &str, argument: Option<T>) -> Result<T> {
 ///
 /// # Safety
 /// `bytes` is NULL, or points to `size` bytes.
-pub unsafe fn bytes_value(bytes: *const c_void, size: usize) -> Result<(Value, Shape)> {
+pub unsafe fn bytes_value(bytes: *const c_void, size: usize) -> Result<Value> {
     if size > VALUE_BYTES_MAX {
         let message = format!("the value has {size} bytes, the limit is {VALUE_BYTES_MAX}");
         return Err(Error::invalid(message).with_detail("limit", VALUE_BYTES_MAX));
     }
     // SAFETY: the contract of this function.
     let bytes: &[u8] = unsafe { array("bytes", bytes.cast(), size) }?;
-    Ok((bytes.to_vec().into(), Shape::Bytes))
+    Ok(Value::Bytes(bytes.to_vec().into()))
 }
 
 /// # Safety
@@ -207,18 +207,17 @@ pub struct plimsoll_operation_t {
 }
 
 impl plimsoll_operation_t {
-    fn read(&self, shapes: &mut Shapes) -> Result<Operation> {
+    fn read(&self) -> Result<Operation> {
         let key = Key::new(self.key.required("key")?)?;
         let (has_json, has_bytes) = (!self.json.0.is_null(), !self.bytes.is_null());
         match self.op {
             PLIMSOLL_OP_PUT => {
-                let (value, shape) = match (has_json, has_bytes) {
+                let value = match (has_json, has_bytes) {
                     (true, false) => self.json.document()?,
                     // SAFETY: the member points to `size` bytes.
                     (false, true) => unsafe { bytes_value(self.bytes, self.size) }?,
                     _ => return Err(Error::invalid("a put needs either json or bytes")),
                 };
-                shapes.insert(&key, shape);
                 let options = self.options.read(PUT_OPTIONS)?.for_put()?;
                 Ok(Operation::Put { key, value, options })
             }
@@ -247,13 +246,12 @@ impl plimsoll_operation_t {
 pub unsafe fn operations(
     first: *const plimsoll_operation_t,
     count: usize,
-) -> Result<(Vec<Operation>, Shapes)> {
+) -> Result<Vec<Operation>> {
     // One operation over the limit is enough for the store to reject the transaction.
     // SAFETY: the contract of this function.
     let given = unsafe { array("operations", first, count.min(TRANSACTION_OPERATIONS_MAX + 1)) }?;
-    let mut shapes = Shapes::default();
     let operations = (1_usize..).zip(given).map(|(index, operation)| {
-        operation.read(&mut shapes).map_err(|error| error.with_detail("index", index))
+        operation.read().map_err(|error| error.with_detail("index", index))
     });
-    Ok((operations.collect::<Result<_>>()?, shapes))
+    operations.collect()
 }

@@ -3,10 +3,9 @@
 use std::ffi::c_char;
 use std::ptr;
 
-use plimsoll::entry::{Change, Entry, EventKind, OperationResult, Page, Read, Shapes, Version};
+use plimsoll::entry::{Change, Entry, EventKind, OperationResult, Page, Read, Version};
 use plimsoll::json::payload;
 use plimsoll::store::Info;
-use plimsoll::value::Shape;
 
 use crate::memory::Arena;
 
@@ -108,12 +107,12 @@ fn expires_at(entry: &Entry) -> f64 {
 }
 
 impl Arena {
-    pub fn entry(&mut self, entry: &Entry, shape: &Shape, at: Option<Version>) -> plimsoll_entry_t {
-        let json = payload::encode_shaped(&entry.value, shape);
+    pub fn entry(&mut self, entry: &Entry, at: Option<Version>) -> plimsoll_entry_t {
+        let json = payload::encode(&entry.value);
         let bytes = entry.value.as_bytes();
         plimsoll_entry_t {
             key: self.text(entry.key.as_str()),
-            json: self.text(json.expect("a store returns valid values with their own shapes")),
+            json: self.text(json.expect("a store returns valid values")),
             bytes: bytes.map_or(ptr::null(), |bytes| self.text(bytes)),
             size: bytes.map_or(0, <[u8]>::len),
             version: self.text(entry.version.to_string()),
@@ -124,7 +123,7 @@ impl Arena {
 
     pub fn page(&mut self, read: &Read<Page>) -> plimsoll_page_t {
         let page = &read.found;
-        let items = page.items.iter().map(|it| self.entry(it, read.shapes.get(&it.key), None));
+        let items = page.items.iter().map(|it| self.entry(it, None));
         let items = items.collect();
         plimsoll_page_t {
             items: self.pointers(items),
@@ -149,7 +148,7 @@ impl Arena {
         plimsoll_results_t { items: self.pointers(items), count: results.len() }
     }
 
-    pub fn change(&mut self, change: &Change, shapes: &Shapes) -> plimsoll_change_t {
+    pub fn change(&mut self, change: &Change) -> plimsoll_change_t {
         let events = change.events.iter().map(|event| plimsoll_event_t {
             r#type: match event.kind {
                 EventKind::Put => plimsoll_event_type_t::PLIMSOLL_EVENT_PUT,
@@ -158,7 +157,7 @@ impl Arena {
             },
             key: self.text(event.key.as_str()),
             entry: event.entry.as_ref().map_or(ptr::null(), |entry| {
-                let entry = self.entry(entry, shapes.get(&entry.key), None);
+                let entry = self.entry(entry, None);
                 self.array(vec![entry])
             }),
         });

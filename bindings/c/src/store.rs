@@ -6,7 +6,7 @@ use std::mem::MaybeUninit;
 use plimsoll::entry::{ListQuery, OperationResult};
 use plimsoll::error::{Error, ErrorKind, Outcome, Result};
 use plimsoll::store::{ResolvedWrite, StoreHandle};
-use plimsoll::value::{Shape, Value};
+use plimsoll::value::Value;
 use plimsoll_bindings::Owned;
 
 use crate::call::Call;
@@ -73,7 +73,7 @@ pub extern "C" fn plimsoll_get(
             Some(position) => Error::absent(key).with_detail("position", position.to_string()),
             None => Error::absent(key),
         })?;
-        slot.fill(|arena| arena.entry(&entry, read.shapes.get(&entry.key), read.position));
+        slot.fill(|arena| arena.entry(&entry, read.position));
         Ok(())
     })
 }
@@ -158,18 +158,18 @@ pub unsafe extern "C" fn plimsoll_put_bytes(
 fn put(
     store: Option<&plimsoll_store_t>,
     key: &Text,
-    value: impl FnOnce() -> Result<(Value, Shape)>,
+    value: impl FnOnce() -> Result<Value>,
     options: &Options,
     result: Option<&mut MaybeUninit<*mut plimsoll_result_t>>,
 ) -> *mut plimsoll_error_t {
     Call::Write.guard(|call| {
         let slot = Slot::optional(result);
         let (store, key) = (&required("store", store)?.0, key.required("key")?.to_owned());
-        let (value, shape) = value()?;
+        let value = value()?;
         let options = options.read(PUT_OPTIONS)?;
         let for_put = options.for_put()?;
         let entry = call.run(store, options.canceled()?, |store| async move {
-            store.put_shaped(&key, value, &shape, for_put).await
+            store.put(&key, value, for_put).await
         })?;
         slot.fill(|arena| arena.result(&OperationResult::Put(entry)));
         Ok(())
@@ -211,9 +211,9 @@ pub unsafe extern "C" fn plimsoll_transact(
         let slot = Slot::optional(results);
         let store = &required("store", store)?.0;
         // SAFETY: the program passes `count` operations.
-        let (operations, shapes) = unsafe { input::operations(operations, count) }?;
+        let operations = unsafe { input::operations(operations, count) }?;
         let results = call.run(store, options.read(&[])?.canceled()?, |store| async move {
-            store.transact_shaped(&operations, &shapes).await
+            store.transact(&operations).await
         })?;
         slot.fill(|arena| arena.results(&results));
         Ok(())

@@ -60,7 +60,7 @@ pub extern "C" fn plimsoll_update_read(
         let read =
             Call::Read.run(&required("update", update)?.0, options.read(&[])?.canceled()?, read)?;
         if let Some(entry) = &read.found {
-            slot.fill(|arena| arena.entry(entry, read.shapes.get(&entry.key), read.position));
+            slot.fill(|arena| arena.entry(entry, read.position));
         }
         Ok(())
     })
@@ -76,8 +76,8 @@ pub extern "C" fn plimsoll_update_write(
 ) -> *mut plimsoll_error_t {
     Call::Write.guard(|call| {
         let slot = Slot::required(result)?;
-        let (value, shape) = json.document()?;
-        let write = |update: Arc<Update>| async move { update.write(value, &shape).await };
+        let value = json.document()?;
+        let write = |update: Arc<Update>| async move { update.write(value).await };
         if let Some(entry) =
             call.run(&required("update", update)?.0, options.read(&[])?.canceled()?, write)?
         {
@@ -100,9 +100,8 @@ pub extern "C" fn plimsoll_update_merge(
 ) -> *mut plimsoll_error_t {
     Call::Write.guard(|_| {
         let slot = Slot::required(merged)?;
-        let (value, shape) =
-            merge_documents(&stored.document()?, &before.document()?, &after.document()?)?;
-        let json = payload::encode_shaped(&value, &shape)?;
+        let value = merge_documents(&stored.document()?, &before.document()?, &after.document()?)?;
+        let json = payload::encode(&value)?;
         slot.fill(|arena| plimsoll_report_t { json: arena.text(json) });
         Ok(())
     })

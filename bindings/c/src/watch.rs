@@ -55,8 +55,8 @@ pub extern "C" fn plimsoll_watch_next(
         let slot = Slot::required(change)?;
         let (watch, timeout) = (&required("watch", watch)?.0, duration("timeout", timeout)?);
         let next = |watch: SharedWatch| async move { watch.next(Some(timeout)).await };
-        if let Some((change, shapes)) = call.run(watch, options.read(&[])?.canceled()?, next)? {
-            slot.fill(|arena| arena.change(&change, &shapes));
+        if let Some(change) = call.run(watch, options.read(&[])?.canceled()?, next)? {
+            slot.fill(|arena| arena.change(&change));
         }
         Ok(())
     })

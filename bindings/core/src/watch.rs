@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use plimsoll::entry::{Change, Shapes, Version};
+use plimsoll::entry::{Change, Version};
 use plimsoll::error::{Error, Result};
 use plimsoll::store::Watch;
 use tokio::sync::{Mutex, watch};
@@ -34,7 +34,7 @@ impl SharedWatch {
     ///
     /// # Errors
     /// As [`Watch::next`].
-    pub async fn next(&self, timeout: Option<Duration>) -> Result<Option<(Change, Shapes)>> {
+    pub async fn next(&self, timeout: Option<Duration>) -> Result<Option<Change>> {
         let mut state = self.0.state.subscribe();
         let mut watch = self.0.watch.lock().await;
         let result = tokio::select! {
@@ -46,7 +46,7 @@ impl SharedWatch {
         if matches!(result, Ok(None)) {
             watch.close();
         }
-        Ok(result?.map(|change| (change, watch.shapes())))
+        result
     }
 
     /// Returns the error for a wait that the caller's own timer has ended.

@@ -6,6 +6,7 @@
 const { isUtf8 } = require("node:buffer");
 const { typeOf } = require("./checks.js");
 const { invalid } = require("./error.js");
+const { isWholeFloat, noteWholeFloats } = require("./floats.js");
 const { VALUE_BYTES_MAX, VALUE_DEPTH_MAX } = require("./native.js").addon;
 
 const TAG = "$plimsoll";
@@ -132,7 +133,7 @@ class Encoder {
     this.#path.push(key);
     const json = this.value(part);
     this.#path.pop();
-    return json;
+    return isWholeFloat(this.#parents.at(-1), key, part) ? `${json}.0` : json;
   }
 
   /** @param {bigint} integer */
@@ -184,6 +185,8 @@ function encodeNumber(number) {
 
 /** Matches if a payload may have an integer that `JSON.parse` would round. */
 const LONG_INTEGER = /(?<![\d.])\d{16}/;
+/** Matches if a payload may have a float that JavaScript takes for a safe integer. */
+const WHOLE_FLOAT = /\d\.0(?!\d)/;
 const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 
 /**
@@ -192,12 +195,21 @@ const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
  */
 function decode(payload) {
   let json = typeof payload === "string" ? payload : payload.json;
-  if (LONG_INTEGER.test(json)) {
-    json = json.replace(STRING_OR_NUMBER, (token) => (/^-?\d{16,}$/.test(token) ? `{"${TAG}":"integer","value":"${token}"}` : token));
-  }
+  if (LONG_INTEGER.test(json) || WHOLE_FLOAT.test(json)) json = json.replace(STRING_OR_NUMBER, tagNumber);
   if (!json.includes(TAG)) return JSON.parse(json);
   const attachments = typeof payload === "string" ? [] : payload.attachments;
-  return JSON.parse(json, (_, part) => decodeTagged(part, attachments));
+  const value = JSON.parse(json, (_, part) => noteWholeFloats(decodeTagged(part, attachments)));
+  return value instanceof Number ? value.valueOf() : value;
+}
+
+/**
+ * Tags a token if it is a number that `JSON.parse` would change.
+ *
+ * @param {string} token
+ */
+function tagNumber(token) {
+  if (/^-?\d{16,}$/.test(token)) return `{"${TAG}":"integer","value":"${token}"}`;
+  return /^-?\d+\.0$/.test(token) ? `{"${TAG}":"whole","value":${token}}` : token;
 }
 
 /** @type {(json: any, attachments: Buffer[]) => unknown} */
@@ -205,6 +217,8 @@ function decodeTagged(json, attachments) {
   switch (json?.[TAG]) {
     case "integer":
       return decodeInteger(json.value);
+    case "whole":
+      return Number.isSafeInteger(json.value) && !Object.is(json.value, -0) ? Object(json.value) : json.value;
     case "float":
       return decodeFloat(json.value);
     case "bytes":

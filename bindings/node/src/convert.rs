@@ -4,8 +4,7 @@
 
 use napi_derive::napi;
 use plimsoll::entry::{
-    Change, Condition, Entry, Key, Operation, OperationResult, Page, PutOptions, Read, Shapes, Ttl,
-    Version,
+    Change, Condition, Entry, Key, Operation, OperationResult, Page, PutOptions, Read, Ttl, Version,
 };
 use plimsoll::error::{Error, Result};
 use plimsoll::json::payload;
@@ -35,19 +34,14 @@ impl Write {
         (self.value.take().map(Received::new), self)
     }
 
-    /// Returns the operation, and adds the shape of its value to `shapes`.
-    pub fn into_operation(
-        self,
-        payload: Option<Received>,
-        shapes: &mut Shapes,
-    ) -> Result<Operation> {
+    /// Returns the operation.
+    pub fn into_operation(self, payload: Option<Received>) -> Result<Operation> {
         let key = Key::new(&self.key)?;
         let if_version = self.if_version.as_deref();
         let condition = condition(self.if_absent.unwrap_or(false), if_version)?;
         match (self.op.as_str(), payload) {
             ("put", Some(payload)) => {
-                let (value, shape) = payload.decode()?;
-                shapes.insert(&key, shape);
+                let value = payload.decode()?;
                 let ttl = Ttl::from_seconds(self.ttl.unwrap_or(0.0))?;
                 Ok(Operation::Put { key, value, options: PutOptions { ttl, condition } })
             }
@@ -79,21 +73,21 @@ pub fn info(info: &Info) -> Json {
     })
 }
 
-/// Returns an entry without its value, which the writer knows better: `resolve` returns no shapes.
+/// Returns an entry without its value, which the writer knows already.
 pub fn written(entry: &Entry) -> Json {
     let (version, expires_at) = (entry.version.to_string(), entry.expires_at.map(|time| time.0));
     json!({ "key": entry.key.as_str(), "version": version, "expiresAt": expires_at })
 }
 
-fn entry(entry: &Entry, shapes: &Shapes, out: &Attachments) -> Result<Json> {
+pub fn entry(entry: &Entry, out: &Attachments) -> Result<Json> {
     let mut json = written(entry);
-    json["value"] = out.encode(&entry.value, shapes.get(&entry.key))?.into();
+    json["value"] = out.encode(&entry.value)?.into();
     Ok(json)
 }
 
 pub fn read(read: &Read<Option<Entry>>, out: &Attachments) -> Result<Json> {
     let Some(found) = &read.found else { return Ok(Json::Null) };
-    let mut json = entry(found, &read.shapes, out)?;
+    let mut json = entry(found, out)?;
     json["position"] = read.position.map(|version| version.to_string()).into();
     Ok(json)
 }
@@ -102,8 +96,7 @@ pub fn page(read: &Read<Page>, out: &Attachments) -> Result<Json> {
     let Page { items, cursor, has_more } = &read.found;
     let position = read.position.map(|version| version.to_string());
     let mut json = json!({ "cursor": cursor, "hasMore": has_more, "position": position });
-    json["items"] =
-        items.iter().map(|item| entry(item, &read.shapes, out)).collect::<Result<_>>()?;
+    json["items"] = items.iter().map(|item| entry(item, out)).collect::<Result<_>>()?;
     Ok(json)
 }
 
@@ -120,18 +113,16 @@ pub fn resolved(write: &ResolvedWrite, out: &Attachments) -> Json {
     match write {
         ResolvedWrite::Set => Json::Null,
         // The caller of `increment` does not know the value.
-        ResolvedWrite::Put(put) => {
-            entry(put, &Shapes::default(), out).unwrap_or_else(|_| written(put))
-        }
+        ResolvedWrite::Put(put) => entry(put, out).unwrap_or_else(|_| written(put)),
         ResolvedWrite::Deleted(was_present) => Json::Bool(*was_present),
         ResolvedWrite::Transacted(all) => results(all),
     }
 }
 
-pub fn change(change: &Change, shapes: &Shapes, out: &Attachments) -> Result<Json> {
+pub fn change(change: &Change, out: &Attachments) -> Result<Json> {
     let events = change.events.iter().map(|event| {
         let mut json = json!({ "type": event.kind.as_str(), "key": event.key.as_str() });
-        json["entry"] = event.entry.as_ref().map(|it| entry(it, shapes, out)).transpose()?.into();
+        json["entry"] = event.entry.as_ref().map(|it| entry(it, out)).transpose()?.into();
         Ok(json)
     });
     let mut json = json!({ "revision": change.revision.to_string() });

@@ -15,7 +15,7 @@ use napi::Env;
 use napi::threadsafe_function::ThreadsafeFunctionCallMode::NonBlocking;
 use napi_derive::napi;
 use plimsoll::config::{Environment, LoadOptions};
-use plimsoll::entry::{ListQuery, Operation, Shapes, Ttl, Version};
+use plimsoll::entry::{ListQuery, Operation, Ttl, Version};
 use plimsoll::error::{Error, Outcome};
 use plimsoll::limits;
 use plimsoll::store::{self, LockOptions, StoreHandle, UpdateOptions, WatchQuery};
@@ -143,7 +143,7 @@ impl Store {
         self.link.call(id).read(store.backend(), async move {
             let read = store.read(&key).await?;
             let Some(entry) = &read.found else { return Ok(Payload::A("null".into())) };
-            Attachments::collect(|out| out.encode(&entry.value, read.shapes.get(&entry.key)))
+            Attachments::collect(|out| out.encode(&entry.value))
         })
     }
 
@@ -198,10 +198,9 @@ impl Store {
         let place = self.link.order.join(store.id(), [write.key.as_str()]);
         let (payload, write) = write.receive();
         self.link.call(id).run_json(place.run(async move {
-            let mut shapes = Shapes::default();
-            Ok(match write.into_operation(payload, &mut shapes)? {
+            Ok(match write.into_operation(payload)? {
                 Operation::Put { key, value, options } => {
-                    let put = store.put_shaped(key.as_str(), value, shapes.get(&key), options);
+                    let put = store.put(key.as_str(), value, options);
                     convert::written(&put.await?)
                 }
                 Operation::Delete { key, if_version } => {
@@ -219,14 +218,11 @@ impl Store {
         let place = self.link.order.join(store.id(), writes.iter().map(|it| it.key.as_str()));
         let writes = Vec::from_iter(writes.into_iter().map(Write::receive));
         self.link.call(id).run_json(place.run(async move {
-            let mut shapes = Shapes::default();
             let operations = (1_usize..).zip(writes).map(|(index, (payload, write))| {
-                write
-                    .into_operation(payload, &mut shapes)
-                    .map_err(|error| error.with_detail("index", index))
+                write.into_operation(payload).map_err(|error| error.with_detail("index", index))
             });
             let operations = operations.collect::<Result<Vec<_>, _>>()?;
-            Ok(convert::results(&store.transact_shaped(&operations, &shapes).await?))
+            Ok(convert::results(&store.transact(&operations).await?))
         }));
     }
 
@@ -249,8 +245,11 @@ impl Store {
     pub fn read_many(&self, id: i64, keys: Vec<String>) {
         let store = self.handle.clone();
         self.link.call(id).run(async move {
-            let reads = store.read_many(&keys).await?;
-            let write = |out: &_| reads.iter().map(|it| convert::read(it, out)).collect();
+            let entries = store.get_many(&keys).await?;
+            let write = |out: &_| {
+                let to_json = |entry| convert::entry(entry, out);
+                entries.iter().map(|entry| entry.as_ref().map(to_json).transpose()).collect()
+            };
             Attachments::collect::<serde_json::Value>(write).map(Answer::F)
         });
     }
@@ -374,7 +373,7 @@ impl Update {
             if let Some(stored) = stored {
                 new = merge_moved(&stored.decode()?, &new, &convert::moves(&moves)?)?;
             }
-            Ok(update.write(new.0, &new.1).await?.is_some().into())
+            Ok(update.write(new).await?.is_some().into())
         });
     }
 
@@ -412,10 +411,10 @@ impl Watch {
     pub fn next(&self, id: i64) -> Wait {
         let watch = self.watch.clone();
         self.link.call(id).wait(async move {
-            let Some((change, shapes)) = watch.next(None).await? else {
+            let Some(change) = watch.next(None).await? else {
                 return Ok(Answer::A("null".into()));
             };
-            Attachments::collect(|out| convert::change(&change, &shapes, out)).map(Answer::F)
+            Attachments::collect(|out| convert::change(&change, out)).map(Answer::F)
         })
     }
 

@@ -8,7 +8,7 @@ use napi::bindgen_prelude::Buffer;
 use napi_derive::napi;
 use plimsoll::error::{Error, Result};
 use plimsoll::json::payload;
-use plimsoll::value::{Shape, Value};
+use plimsoll::value::Value;
 
 /// JSON text with attachments.
 #[napi(object)]
@@ -33,7 +33,7 @@ impl Received {
         }
     }
 
-    pub fn decode(&self) -> Result<(Value, Shape)> {
+    pub fn decode(&self) -> Result<Value> {
         // For the engine, a bad payload is damaged data. Here it is a value over a limit.
         payload::decode_attached(&self.0, &self.1).map_err(|error| {
             let details = error.details().iter();
@@ -61,7 +61,7 @@ impl Attachments {
         })
     }
 
-    pub fn encode(&self, value: &Value, shape: &Shape) -> Result<String> {
-        payload::encode_attaching(value, shape, &self.0)
+    pub fn encode(&self, value: &Value) -> Result<String> {
+        payload::encode_attaching(value, &self.0)
     }
 }

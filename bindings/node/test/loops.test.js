@@ -22,6 +22,22 @@ test("update keeps the whole floats that it does not change", async (t) => {
   assert.equal(cli("get").trim(), '{"a":1.0,"b":[2.0,null],"n":1}');
 });
 
+test("document that is read and written back keeps its whole floats", async (t) => {
+  const { store } = await openStore(t, "app:deployments");
+  /** @type {(verb: string, ...rest: string[]) => string} */
+  const cli = (verb, ...rest) => String(execFileSync(String(process.env.PLIMSOLL), [verb, "app:deployments", "k", ...rest, "--json"]));
+  const rest = '"b":[1,1.0,-0.0,2.5,"3.0"],"c":{"$plimsoll":"table","i:5":5.0}';
+  cli("set", `{"a":1.0,${rest},"d":[1.0,2.0],"n":1.0}`);
+  const document = await store.get("k");
+  assert.deepEqual(document, { a: 1, b: [1, 1, -0, 2.5, "3.0"], c: new Map([[5, 5]]), d: [1, 2], n: 1 });
+  document.d.shift();
+  await store.set("k", Object.assign(document, { n: 2, o: 1 }));
+  assert.equal(cli("get").trim(), `{"a":1.0,${rest},"d":[2.0],"n":2,"o":1}`);
+
+  cli("set", "7.0");
+  assert.equal(await store.get("k"), 7);
+});
+
 test("update gives a list item only its own whole floats", async (t) => {
   const { store } = await openStore(t, "app:deployments");
   /** @type {(verb: string, ...rest: string[]) => string} */

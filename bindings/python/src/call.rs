@@ -222,7 +222,7 @@ pub fn enter(runtime: &Handle) -> Option<EnterGuard<'_>> {
     (!is_past_thread_locals()).then(|| runtime.enter())
 }
 
-/// Converts the result of an operation whose output needs no shape.
+/// Converts the result of an operation whose output is no value of a store.
 pub fn plain<T: for<'py> IntoPyObject<'py>>(
     py: Python<'_>,
     result: Result<T>,

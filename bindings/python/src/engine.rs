@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use plimsoll::entry::{Change, Shapes, Version};
+use plimsoll::entry::{Change, Version};
 use plimsoll::error::Result;
 use plimsoll::store::{self, explorer::Explorer};
 use plimsoll_bindings::{Owned, SharedWatch, Source, WriteOrder, duration};
@@ -104,7 +104,7 @@ pub struct Lookahead {
 }
 
 /// Result of [`SharedWatch::next`].
-type Next = Result<Option<(Change, Shapes)>>;
+type Next = Result<Option<Change>>;
 
 impl Lookahead {
     pub fn new(watch: store::Watch) -> Arc<Self> {
@@ -148,7 +148,7 @@ impl Watch {
     fn take(&self, py: Python<'_>) -> PyResult<Vec<Py<PyAny>>> {
         let next = lock(&self.0.get().or_raise()?.0.next).take();
         Ok(match next.transpose().or_raise()? {
-            Some(Some((change, shapes))) => vec![results::change(py, &change, &shapes)?],
+            Some(Some(change)) => vec![results::change(py, &change)?],
             Some(None) => vec![py.None()],
             None => Vec::new(),
         })

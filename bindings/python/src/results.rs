@@ -3,10 +3,9 @@
 use std::sync::OnceLock;
 use std::thread::{self, ThreadId};
 
-use plimsoll::entry::{Change, Entry, Page, Read, Shapes, Version};
+use plimsoll::entry::{Change, Entry, Page, Read, Version};
 use plimsoll::error::{Error, Result};
 use plimsoll::store::Info;
-use plimsoll::value::Shape;
 use pyo3::exceptions::PySystemExit;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
@@ -69,21 +68,16 @@ pub fn error(py: Python<'_>, error: &Error) -> PyResult<Py<PyAny>> {
     protect_thread();
     let details = PyDict::new(py);
     for (name, value) in error.details() {
-        details.set_item(name, to_python(py, value, &Shape::Implied)?)?;
+        details.set_item(name, to_python(py, value)?)?;
     }
     let arguments = (error.kind().as_str(), error.message(), error.retryable(), details);
     module(py, &ERRORS, "plimsoll._errors")?.call_method1(py, "error_of_kind", arguments)
 }
 
-pub fn entry(
-    py: Python<'_>,
-    entry: &Entry,
-    shapes: &Shapes,
-    position: Option<Version>,
-) -> PyResult<Py<PyAny>> {
+pub fn entry(py: Python<'_>, entry: &Entry, position: Option<Version>) -> PyResult<Py<PyAny>> {
     let fields = (
         entry.key.as_str(),
-        to_python(py, &entry.value, shapes.get(&entry.key))?,
+        to_python(py, &entry.value)?,
         entry.version.to_string(),
         entry.expires_at.map(|at| at.0 as f64 / 1000.0),
         position.map(|version| version.to_string()),
@@ -93,16 +87,16 @@ pub fn entry(
 
 pub fn page(py: Python<'_>, read: &Read<Page>) -> PyResult<Py<PyAny>> {
     let Page { items, cursor, has_more } = &read.found;
-    let items = items.iter().map(|item| entry(py, item, &read.shapes, None));
+    let items = items.iter().map(|item| entry(py, item, None));
     let position = read.position.map(|version| version.to_string());
     let fields = (items.collect::<PyResult<Vec<_>>>()?, cursor, has_more, position);
     types(py)?.call_method1(py, "Page", fields)
 }
 
-pub fn change(py: Python<'_>, change: &Change, shapes: &Shapes) -> PyResult<Py<PyAny>> {
+pub fn change(py: Python<'_>, change: &Change) -> PyResult<Py<PyAny>> {
     protect_thread();
     let events = change.events.iter().map(|event| {
-        let new = event.entry.as_ref().map(|new| entry(py, new, shapes, None)).transpose()?;
+        let new = event.entry.as_ref().map(|new| entry(py, new, None)).transpose()?;
         types(py)?.call_method1(py, "Event", (event.kind.as_str(), event.key.as_str(), new))
     });
     let fields = (change.revision.to_string(), events.collect::<PyResult<Vec<_>>>()?);

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use plimsoll::entry::{
-    Condition, Key, ListQuery, Operation, OperationResult, PutOptions, Shapes, Ttl, Version,
+    Condition, Key, ListQuery, Operation, OperationResult, PutOptions, Ttl, Version,
 };
 use plimsoll::error::{Error, Outcome, Result};
 use plimsoll::store::{self, LockOptions, ResolvedWrite, StoreHandle, UpdateOptions, WatchQuery};
-use plimsoll::value::{Shape, Value};
+use plimsoll::value::Value;
 use plimsoll_bindings::{Owned, Place, WriteOrder, condition, duration};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
@@ -28,10 +28,6 @@ impl Store {
         Ok(order.join(self.0.get().or_raise()?.0.id(), keys))
     }
 }
-
-/// Shapes of a write whose outcome is unknown. Its exception keeps them for the result of `resolve`.
-#[pyclass(frozen, module = "plimsoll._native")]
-struct WrittenShapes(Shapes);
 
 /// Operation of a transaction: its type, key, value, ttl, `if_absent` and `if_version`.
 type Step<'py> = (String, String, Bound<'py, PyAny>, Option<Seconds>, bool, Option<String>);
@@ -55,7 +51,7 @@ impl Store {
         Call::new(&self.0, read, |py, read| {
             let read = read.or_raise()?;
             let Some(entry) = &read.found else { return Ok(py.None()) };
-            to_python(py, &entry.value, read.shapes.get(&entry.key))
+            to_python(py, &entry.value)
         })
     }
 
@@ -64,7 +60,7 @@ impl Store {
         Call::new(&self.0, read, |py, read| {
             let read = read.or_raise()?;
             let Some(entry) = &read.found else { return Ok(py.None()) };
-            results::entry(py, entry, &read.shapes, read.position)
+            results::entry(py, entry, read.position)
         })
     }
 
@@ -101,18 +97,16 @@ impl Store {
         returns_entry: bool,
     ) -> PyResult<Call> {
         let key = unwritten(Key::new(key))?;
-        let (value, shape) = unwritten(from_python(value))?;
+        let value = unwritten(from_python(value))?;
         let options = unwritten(put_options(ttl, if_absent, if_version))?;
         let place = self.place([key.as_str()])?;
         let put = |store: StoreHandle| async move {
-            let result = place.run(store.put_shaped(key.as_str(), value, &shape, options)).await;
-            let mut shapes = Shapes::default();
-            shapes.insert(&key, shape);
+            let result = place.run(store.put(key.as_str(), value, options)).await;
             let reply =
                 |entry| if returns_entry { ResolvedWrite::Put(entry) } else { ResolvedWrite::Set };
-            (result.map(reply), shapes)
+            result.map(reply)
         };
-        Call::new(&self.0, put, |py, (result, shapes)| written(py, result, shapes))
+        Call::new(&self.0, put, written)
     }
 
     fn delete(&self, key: String, if_version: Option<&str>) -> PyResult<Call> {
@@ -126,32 +120,26 @@ impl Store {
     }
 
     fn transact(&self, steps: Vec<Step<'_>>) -> PyResult<Call> {
-        let mut shapes = Shapes::default();
         let operations = (1_usize..).zip(steps).map(|(index, step)| {
-            operation(step, &mut shapes).map_err(|error| error.with_detail("index", index))
+            operation(step).map_err(|error| error.with_detail("index", index))
         });
         let operations: Vec<_> = unwritten(operations.collect())?;
         let place = self.place(operations.iter().map(|it: &Operation| it.key().as_str()))?;
         let transact = |store: StoreHandle| async move {
-            let result = place.run(store.transact_shaped(&operations, &shapes)).await;
-            (result.map(ResolvedWrite::Transacted), shapes)
+            let result = place.run(store.transact(&operations)).await;
+            result.map(ResolvedWrite::Transacted)
         };
-        Call::new(&self.0, transact, |py, (result, shapes)| written(py, result, shapes))
+        Call::new(&self.0, transact, written)
     }
 
     fn get_many(&self, keys: Vec<String>) -> PyResult<Call> {
         Call::new(
             &self.0,
-            |store| async move { store.read_many(&keys).await },
-            |py, reads| {
+            |store| async move { store.get_many(&keys).await },
+            |py, entries| {
                 let values = PyDict::new(py);
-                for read in reads.or_raise()? {
-                    if let Some(entry) = &read.found {
-                        values.set_item(
-                            entry.key.as_str(),
-                            to_python(py, &entry.value, read.shapes.get(&entry.key))?,
-                        )?;
-                    }
+                for entry in entries.or_raise()?.into_iter().flatten() {
+                    values.set_item(entry.key.as_str(), to_python(py, &entry.value)?)?;
                 }
                 values.into_py_any(py)
             },
@@ -191,7 +179,7 @@ impl Store {
         let (options, owner) = (update_options(times)?, self.0.clone());
         let start = |store: StoreHandle| async move {
             let update = owner.adopt(Arc::new(store.start_update(&key, options).await?))?;
-            Ok(Update { update, key: Key::new(&key)?, default })
+            Ok(Update { update, default })
         };
         Call::new(&self.0, start, plain)
     }
@@ -201,21 +189,15 @@ impl Store {
         Call::new(&self.0, |store| async move { store.increment(&key, by, options).await }, plain)
     }
 
-    /// Resolves a write, given the outcome, `details["operation"]` and the shapes of its exception.
-    fn resolve(
-        &self,
-        is_unknown: bool,
-        operation: Option<&str>,
-        shapes: Option<PyRef<'_, WrittenShapes>>,
-    ) -> PyResult<Call> {
+    /// Resolves a write, given the outcome and `details["operation"]` of its exception.
+    fn resolve(&self, is_unknown: bool, operation: Option<&str>) -> PyResult<Call> {
         let outcome = if is_unknown { Outcome::Unknown } else { Outcome::None };
         let mut error = Error::unavailable("the write has failed").with_outcome(outcome);
         if let Some(operation) = operation {
             error = error.with_detail("operation", operation);
         }
-        let shapes = shapes.map(|shapes| shapes.0.clone()).unwrap_or_default();
         let resolve = |store: StoreHandle| async move { store.resolve(&error).await };
-        Call::new(&self.0, resolve, |py, result| written(py, result, shapes))
+        Call::new(&self.0, resolve, written)
     }
 
     fn watch(&self, prefix: String, after: Option<&str>) -> PyResult<Call> {
@@ -257,9 +239,8 @@ impl Store {
 #[pyclass(frozen, module = "plimsoll._native")]
 pub struct Update {
     update: Owned<Arc<store::Update>>,
-    key: Key,
     /// Each attempt gets a new copy, which its function may change.
-    default: Option<(Value, Shape)>,
+    default: Option<Value>,
 }
 
 #[pymethods]
@@ -272,8 +253,8 @@ impl Update {
             |py, read| {
                 let read = read.or_raise()?;
                 match (&read.found, default) {
-                    (Some(entry), _) => to_python(py, &entry.value, read.shapes.get(&entry.key)),
-                    (None, Some((value, shape))) => to_python(py, &value, &shape),
+                    (Some(entry), _) => to_python(py, &entry.value),
+                    (None, Some(value)) => to_python(py, &value),
                     (None, None) => Ok(py.None()),
                 }
             },
@@ -287,16 +268,10 @@ impl Update {
                 "the function of the update has returned None; return the new value",
             )))?;
         }
-        let ((value, shape), key) = (unwritten(from_python(value))?, self.key.clone());
-        let write =
-            |update: Arc<store::Update>| async move { (update.write(value, &shape).await, shape) };
-        Call::new(&self.update, write, move |py, (result, shape)| match result {
-            Ok(entry) => entry.map_or(Ok(py.None()), |entry| to_python(py, &entry.value, &shape)),
-            Err(error) => {
-                let mut shapes = Shapes::default();
-                shapes.insert(&key, shape);
-                written(py, Err(error), shapes)
-            }
+        let value = unwritten(from_python(value))?;
+        let write = |update: Arc<store::Update>| async move { update.write(value).await };
+        Call::new(&self.update, write, |py, written| {
+            written.or_raise()?.map_or(Ok(py.None()), |entry| to_python(py, &entry.value))
         })
     }
 
@@ -327,13 +302,12 @@ fn put_options(
     Ok(PutOptions { ttl, condition: condition(if_absent, if_version)? })
 }
 
-fn operation(step: Step<'_>, shapes: &mut Shapes) -> Result<Operation> {
+fn operation(step: Step<'_>) -> Result<Operation> {
     let (kind, key, value, ttl, if_absent, if_version) = step;
     let (key, if_version) = (Key::new(&key)?, if_version.as_deref());
     Ok(match kind.as_str() {
         "put" => {
-            let (value, shape) = from_python(&value)?;
-            shapes.insert(&key, shape);
+            let value = from_python(&value)?;
             Operation::Put { key, value, options: put_options(ttl, if_absent, if_version)? }
         }
         "delete" => {
@@ -351,25 +325,18 @@ fn operation(step: Step<'_>, shapes: &mut Shapes) -> Result<Operation> {
 }
 
 /// Converts the result of a write.
-fn written(py: Python<'_>, result: Result<ResolvedWrite>, shapes: Shapes) -> PyResult<Py<PyAny>> {
-    match result {
-        Ok(ResolvedWrite::Set) => Ok(py.None()),
-        Ok(ResolvedWrite::Put(entry)) => results::entry(py, &entry, &shapes, None),
-        Ok(ResolvedWrite::Deleted(was_present)) => was_present.into_py_any(py),
-        Ok(ResolvedWrite::Transacted(parts)) => {
+fn written(py: Python<'_>, result: Result<ResolvedWrite>) -> PyResult<Py<PyAny>> {
+    match result.or_raise()? {
+        ResolvedWrite::Set => Ok(py.None()),
+        ResolvedWrite::Put(entry) => results::entry(py, &entry, None),
+        ResolvedWrite::Deleted(was_present) => was_present.into_py_any(py),
+        ResolvedWrite::Transacted(parts) => {
             let parts = parts.iter().map(|part| match part {
-                OperationResult::Put(entry) => results::entry(py, entry, &shapes, None),
+                OperationResult::Put(entry) => results::entry(py, entry, None),
                 OperationResult::Deleted(was_present) => was_present.into_py_any(py),
                 OperationResult::Checked => true.into_py_any(py),
             });
             parts.collect::<PyResult<Vec<_>>>()?.into_py_any(py)
-        }
-        Err(error) => {
-            let exception = raise(&error);
-            if error.outcome() == Some(Outcome::Unknown) {
-                exception.value(py).setattr("_shapes", WrittenShapes(shapes))?;
-            }
-            Err(exception)
         }
     }
 }

@@ -1,13 +1,11 @@
-//! Conversion between Python objects and values with their shapes.
+//! Conversion between Python objects and values.
 //!
 //! **Invariant:** an object that `from_python` accepts comes back equal from `to_python`, and with the same types.
 //! Only a tuple becomes a list, a `bytearray` becomes `bytes`, and a subclass becomes its base class.
 
-use std::collections::BTreeMap;
-
 use plimsoll::error::{Error, Result};
 use plimsoll::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
-use plimsoll::value::{Shape, Table, TableKey, Value};
+use plimsoll::value::{Table, TableKey, Value};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::{
@@ -20,10 +18,8 @@ use crate::results::raise;
 /// Maximum number of characters of a location in an error message.
 const PATH_CHARS_MAX: usize = 80;
 
-type Parts = BTreeMap<TableKey, Shape>;
-
 /// Converts an object, or returns `INVALID` with the location of the part that can't be stored.
-pub fn from_python(object: &Bound<'_, PyAny>) -> Result<(Value, Shape)> {
+pub fn from_python(object: &Bound<'_, PyAny>) -> Result<Value> {
     if object.is_none() {
         return Err(Error::invalid(
             "None can't be the whole value; delete the key, or put None into a list or dict",
@@ -54,7 +50,7 @@ impl Reader {
         Err(Error::invalid(message).with_detail("limit", VALUE_BYTES_MAX))
     }
 
-    fn read(&mut self, object: &Bound<'_, PyAny>) -> Result<(Value, Shape)> {
+    fn read(&mut self, object: &Bound<'_, PyAny>) -> Result<Value> {
         let value = if let Ok(text) = object.cast::<PyString>() {
             let text = text.to_str().map_err(|_| {
                 Error::invalid("a str with a lone surrogate can't be stored; encode it as bytes")
@@ -72,33 +68,33 @@ impl Reader {
             float.value().into()
         } else if let Ok(bytes) = object.cast::<PyBytes>() {
             self.count(bytes.as_bytes().len())?;
-            return Ok((bytes.as_bytes().into(), Shape::Bytes));
+            Value::Bytes(bytes.as_bytes().to_vec().into())
         } else if let Ok(bytes) = object.cast::<PyByteArray>() {
             self.count(bytes.len())?;
-            return Ok((bytes.to_vec().as_slice().into(), Shape::Bytes));
+            Value::Bytes(bytes.to_vec().into())
         } else {
             return self.read_container(object);
         };
-        Ok((value, Shape::Implied))
+        Ok(value)
     }
 
-    fn read_container(&mut self, object: &Bound<'_, PyAny>) -> Result<(Value, Shape)> {
+    fn read_container(&mut self, object: &Bound<'_, PyAny>) -> Result<Value> {
         if let Ok(list) = object.cast::<PyList>() {
             self.read_list(list.iter())
         } else if let Ok(tuple) = object.cast::<PyTuple>() {
             self.read_list(tuple.iter())
         } else if let Ok(dict) = object.cast::<PyDict>() {
             self.check_depth()?;
-            let (mut table, mut parts) = (Table::new(), Parts::new());
+            let mut table = Table::new();
             for (key, member) in dict {
                 let key = self.read_key(&key)?;
-                if table.get(key.clone()).is_some() || parts.contains_key(&key) {
+                if table.get(key.clone()).is_some() || table.is_null(key.clone()) {
                     return Err(Error::invalid(format!("the key {key:?} occurs twice")));
                 }
-                self.read_part(key.clone(), key, &member, &mut table, &mut parts)?;
+                self.read_part(key.clone(), key, &member, &mut table)?;
             }
-            let is_implied = parts.is_empty() && table.array().is_empty();
-            Ok((table.into(), if is_implied { Shape::Implied } else { Shape::Map(parts) }))
+            table.set_is_list(false);
+            Ok(table.into())
         } else {
             Err(Error::invalid(format!(
                 "the type {} can't be stored; use dict, list, str, bytes, int, float, bool or None",
@@ -107,18 +103,15 @@ impl Reader {
         }
     }
 
-    fn read_list<'py>(
-        &mut self,
-        items: impl Iterator<Item = Bound<'py, PyAny>>,
-    ) -> Result<(Value, Shape)> {
+    fn read_list<'py>(&mut self, items: impl Iterator<Item = Bound<'py, PyAny>>) -> Result<Value> {
         self.check_depth()?;
-        let (mut table, mut parts) = (Table::new(), Parts::new());
+        let mut table = Table::new();
         for (index, item) in (0..).zip(items) {
             let (subscript, key) = (TableKey::Integer(index), TableKey::Integer(index + 1));
-            self.read_part(subscript, key, &item, &mut table, &mut parts)?;
+            self.read_part(subscript, key, &item, &mut table)?;
         }
-        let is_implied = parts.is_empty() && !table.is_empty();
-        Ok((table.into(), if is_implied { Shape::Implied } else { Shape::List(parts) }))
+        table.set_is_list(true);
+        Ok(table.into())
     }
 
     /// Adds an item or member, which has `subscript` in Python and `key` in the table.
@@ -128,19 +121,15 @@ impl Reader {
         key: TableKey,
         object: &Bound<'_, PyAny>,
         table: &mut Table,
-        parts: &mut Parts,
     ) -> Result<()> {
         self.count(1)?;
         if object.is_none() {
-            parts.insert(key, Shape::Null);
+            table.insert_null(key);
             return Ok(());
         }
         self.path.push(subscript);
-        let (value, shape) = self.read(object)?;
+        let value = self.read(object)?;
         self.path.pop();
-        if shape != Shape::Implied {
-            parts.insert(key.clone(), shape);
-        }
         table.insert(key, value);
         Ok(())
     }
@@ -148,13 +137,12 @@ impl Reader {
     fn read_key(&mut self, object: &Bound<'_, PyAny>) -> Result<TableKey> {
         let is_scalar = !object.is_none() && !object.is_instance_of::<PyTuple>();
         let key = match is_scalar.then(|| self.read(object)).transpose()? {
-            Some((Value::Boolean(boolean), _)) => Some(TableKey::Boolean(boolean)),
-            Some((Value::Integer(integer), _)) => Some(TableKey::Integer(integer)),
-            Some((Value::Float(float), _)) => TableKey::float(float),
+            Some(Value::Boolean(boolean)) => Some(TableKey::Boolean(boolean)),
+            Some(Value::Integer(integer)) => Some(TableKey::Integer(integer)),
+            Some(Value::Float(float)) => TableKey::float(float),
+            Some(Value::String(text)) => Some(TableKey::String(text)),
             // A key has no shape, so bytes that are UTF-8 would come back as text.
-            Some((Value::String(bytes), shape))
-                if shape == Shape::Implied || str::from_utf8(&bytes).is_err() =>
-            {
+            Some(Value::Bytes(bytes)) if str::from_utf8(&bytes).is_err() => {
                 Some(TableKey::String(bytes))
             }
             _ => None,
@@ -181,14 +169,14 @@ fn type_name(object: &Bound<'_, PyAny>) -> String {
 }
 
 /// Converts a value of a store, whose depth is within the limit.
-pub fn to_python(py: Python<'_>, value: &Value, shape: &Shape) -> PyResult<Py<PyAny>> {
+pub fn to_python(py: Python<'_>, value: &Value) -> PyResult<Py<PyAny>> {
     match value {
         Value::Boolean(boolean) => boolean.into_py_any(py),
         Value::Integer(integer) => integer.into_py_any(py),
         Value::Float(float) => float.into_py_any(py),
-        Value::String(bytes) if *shape == Shape::Bytes => PyBytes::new(py, bytes).into_py_any(py),
+        Value::Bytes(bytes) => PyBytes::new(py, bytes).into_py_any(py),
         Value::String(bytes) => string_to_python(py, bytes),
-        Value::Table(table) => table_to_python(py, table, shape),
+        Value::Table(table) => table_to_python(py, table),
     }
 }
 
@@ -199,37 +187,24 @@ fn string_to_python(py: Python<'_>, bytes: &[u8]) -> PyResult<Py<PyAny>> {
     }
 }
 
-fn table_to_python(py: Python<'_>, table: &Table, shape: &Shape) -> PyResult<Py<PyAny>> {
-    let (is_list, parts) = match shape {
-        Shape::List(parts) => (true, parts),
-        Shape::Map(parts) => (false, parts),
-        _ => (!table.is_empty() && table.non_array_pairs().len() == 0, &Parts::new()),
-    };
-    let part = |key: &TableKey| match table.get(key.clone()) {
-        Some(value) => to_python(py, value, parts.get(key).unwrap_or(&Shape::Implied)),
-        None => Ok(py.None()),
-    };
-    let nulls = parts.iter().filter(|(_, shape)| **shape == Shape::Null).map(|(key, _)| key);
-    let positions = (1..).map(TableKey::Integer);
-    if is_list {
-        let items = positions.take(table.len() + nulls.count()).map(|key| part(&key));
+fn table_to_python(py: Python<'_>, table: &Table) -> PyResult<Py<PyAny>> {
+    let part = |value: Option<&Value>| value.map_or(Ok(py.None()), |value| to_python(py, value));
+    if table.is_list() {
+        let items = table.members().map(|(_, item)| part(item));
         return items.collect::<PyResult<Vec<_>>>()?.into_py_any(py);
     }
 
-    let mut keys: Vec<_> = positions.take(table.array().len()).collect();
-    keys.extend(table.non_array_pairs().map(|(key, _)| key).chain(nulls).cloned());
-    keys.sort();
     let dict = PyDict::new(py);
-    for key in &keys {
+    for (key, member) in table.members() {
         let subscript = match key {
             TableKey::Boolean(boolean) => boolean.into_py_any(py),
             TableKey::Integer(integer) => integer.into_py_any(py),
             TableKey::Float(float) => float.into_py_any(py),
-            TableKey::String(bytes) => string_to_python(py, bytes),
+            TableKey::String(bytes) => string_to_python(py, &bytes),
         };
-        dict.set_item(subscript?, part(key)?)?;
+        dict.set_item(subscript?, part(member)?)?;
     }
-    if dict.len() < keys.len() {
+    if dict.len() < table.len() + table.nulls().count() {
         return Err(raise(&Error::invalid(
             "the value has both a boolean and the equal number as keys, which a dict can't hold",
         )));

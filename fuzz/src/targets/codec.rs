@@ -35,12 +35,12 @@ pub fn run(data: &[u8]) {
 fn value(bytes: &[u8]) {
     let Ok(encoded) = Encoded::from_bytes(Bytes::copy_from_slice(bytes)) else { return };
     let value = rebuilt(&encoded.decode());
-    assert_eq!(Encoded::with_shape(&value, &encoded.shape()).unwrap(), encoded);
+    assert_eq!(Encoded::new(&value).unwrap(), encoded);
     assert_eq!(encoded.decode(), value);
     let payload = payload::encode(&value).unwrap();
     assert_eq!(payload::decode(&payload).unwrap(), value);
     let jsonb = payload::encode_jsonb(&value).unwrap();
-    assert_eq!(payload::decode(&jsonb).unwrap(), value);
+    assert_eq!(payload::decode_jsonb(&jsonb).unwrap(), value);
 }
 
 /// Checks that a decoded state machine still round-trips after it applies more commands.
@@ -79,7 +79,7 @@ fn sql_payload(bytes: &[u8]) {
     let encoded = payload::encode(&value).unwrap();
     assert_eq!(payload::decode(&encoded).unwrap(), value);
     let jsonb = payload::encode_jsonb(&value).unwrap();
-    assert_eq!(payload::decode(&jsonb).unwrap(), value);
+    assert_eq!(payload::decode_jsonb(&jsonb).unwrap(), value);
 }
 
 /// Checks that JSON round-trips. Some parsed values cannot be encoded, because parsing drops the

@@ -35,25 +35,18 @@ pub(super) const WRITES: &[Call] = &[
     ("set_many", LIFETIMES),
     ("put", LIFETIMES),
     ("put_as", LIFETIMES),
-    ("put_shaped", LIFETIMES),
     ("delete", &[PLAIN]),
     ("delete_many", &[PLAIN]),
 ];
 /// The further writes of Raft stores.
-pub(super) const RAFT_WRITES: &[Call] = &[
-    ("transact", LIFETIMES),
-    ("transact_shaped", LIFETIMES),
-    ("update", LIFETIMES),
-    ("update_as", LIFETIMES),
-];
+pub(super) const RAFT_WRITES: &[Call] =
+    &[("transact", LIFETIMES), ("update", LIFETIMES), ("update_as", LIFETIMES)];
 /// The calls of Raft stores that programs make on shared keys.
 const CONTENDED: &[Call] = &[
     ("put", CONDITIONS),
     ("put_as", CONDITIONS),
-    ("put_shaped", CONDITIONS),
     ("delete", &["if_version"]),
     ("transact", CONDITIONS),
-    ("transact_shaped", CONDITIONS),
     ("update", &["initial_ttl", "timeout"]),
     ("update_as", &["initial_ttl", "timeout"]),
     ("increment", &[PLAIN, "ttl", "initial_ttl", "timeout"]),

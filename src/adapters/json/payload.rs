@@ -26,17 +26,16 @@
 //! hexadecimal. A table that has the key `$plimsoll` is also tagged, so a `$plimsoll` member is
 //! always a type tag.
 //!
-//! With its [`Shape`], a value also has nulls and empty arrays. Its bytes are tagged even if they are
-//! UTF-8, and its maps even if their keys are 1 to n. In `jsonb`, text with a NUL is tagged as bytes
+//! A value may have nulls and empty arrays. [`Value::Bytes`] are tagged even if they are
+//! UTF-8, and maps even if their keys are 1 to n. In `jsonb`, text with a NUL is tagged as bytes
 //! too, so there real bytes have the further member `"binary":null`.
 //!
-//! [`decode`] also accepts plain JSON of other programs. A `null` in an object or array counts as an
-//! absent key. If a member name occurs twice, the last value counts. An integer
+//! [`decode`] also accepts plain JSON of other programs. If a member name occurs twice, the last value counts. An integer
 //! beyond 64 bits becomes a float. [`decode`] rejects invalid JSON, `null` as the whole payload, numbers
 //! too large for a float, unknown `$plimsoll` forms, and values over the limits.
 //!
 //! Invariants:
-//! 1. `decode(encode(v)) == v` for every value within the limits, and the same holds with shapes.
+//! 1. `decode(encode(v)) == v` for every value within the limits.
 //! 2. The JSON is nested at most one level deeper than the value, so it stays within the nesting limits
 //!    of JSON parsers.
 //! 3. Neither direction builds a tree, so both need a small multiple of the JSON's size in memory.
@@ -51,7 +50,7 @@ use serde::Serialize as _;
 
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::PAYLOAD_BYTES_MAX;
-use crate::core::types::value::{Shape, Value};
+use crate::core::types::value::Value;
 use read::Source;
 use write::JsonbFormatter;
 pub(crate) use write::Payload;
@@ -66,15 +65,7 @@ const BINARY_MARK: &str = "binary";
 /// # Errors
 /// `INVALID` if the value is over a limit, as in [`Encoded::new`](crate::value::Encoded::new).
 pub fn encode(value: &Value) -> Result<Vec<u8>> {
-    encode_shaped(value, &Shape::Implied)
-}
-
-/// Returns the JSON of a value with its shape.
-///
-/// # Errors
-/// As [`encode`], and `INVALID` if the shape does not fit the value.
-pub fn encode_shaped(value: &Value, shape: &Shape) -> Result<Vec<u8>> {
-    let payload = Payload::new(value, shape)?;
+    let payload = Payload::new(value)?;
     let mut json = Vec::with_capacity(payload.size_hint());
     serde_json::to_writer(&mut json, &payload)
         .expect("member names are strings, and memory takes every write");
@@ -85,21 +76,16 @@ pub fn encode_shaped(value: &Value, shape: &Shape) -> Result<Vec<u8>> {
 ///
 /// In place of `hex`, bytes have the member `at` with their index there.
 #[doc(hidden)]
-pub fn encode_attaching(
-    value: &Value,
-    shape: &Shape,
-    attachments: &RefCell<Vec<Bytes>>,
-) -> Result<String> {
-    let mut payload = Payload::new(value, shape)?;
+pub fn encode_attaching(value: &Value, attachments: &RefCell<Vec<Bytes>>) -> Result<String> {
+    let mut payload = Payload::new(value)?;
     payload.attachments = Some(attachments);
     Ok(serde_json::to_string(&payload).expect("member names are strings"))
 }
 
 /// Parses what [`encode_attaching`] returns, for a write. The shape counts towards the limit.
 #[doc(hidden)]
-pub fn decode_attached(payload: &str, attachments: &[Bytes]) -> Result<(Value, Shape)> {
-    let (value, shape) = parse(payload.as_bytes(), Source::Write(attachments))?;
-    Ok((value, shape.into_unpacked()))
+pub fn decode_attached(payload: &str, attachments: &[Bytes]) -> Result<Value> {
+    parse(payload.as_bytes(), Source::Write(attachments))
 }
 
 /// Returns the JSON of a value for a `jsonb` column of PostgreSQL.
@@ -110,11 +96,7 @@ pub fn decode_attached(payload: &str, attachments: &[Bytes]) -> Result<(Value, S
 /// # Errors
 /// As [`encode`].
 pub fn encode_jsonb(value: &Value) -> Result<Vec<u8>> {
-    encode_shaped_jsonb(value, &Shape::Implied)
-}
-
-pub(crate) fn encode_shaped_jsonb(value: &Value, shape: &Shape) -> Result<Vec<u8>> {
-    let mut checked = Payload::new(value, shape)?;
+    let mut checked = Payload::new(value)?;
     checked.column = JsonColumn::Jsonb;
     let mut payload = Vec::new();
     let mut serializer = serde_json::Serializer::with_formatter(&mut payload, JsonbFormatter);
@@ -130,33 +112,32 @@ pub(crate) fn encode_shaped_jsonb(value: &Value, shape: &Shape) -> Result<Vec<u8
 /// `INTERNAL` if the payload is invalid JSON, has no equivalent value, or is over a size limit. For a
 /// size limit, the error has `details.limit`.
 pub fn decode(payload: &[u8]) -> Result<Value> {
-    decode_column(payload, JsonColumn::Text).map(|(value, _)| value)
+    decode_column(payload, JsonColumn::Text)
 }
 
-/// Parses a JSON payload into a value and its shape.
+/// Parses what [`encode_jsonb`] returns.
 ///
 /// # Errors
 /// As [`decode`].
-pub fn decode_shaped(payload: &[u8]) -> Result<(Value, Shape)> {
-    let (value, shape) = decode_column(payload, JsonColumn::Text)?;
-    Ok((value, shape.into_unpacked()))
+pub fn decode_jsonb(payload: &[u8]) -> Result<Value> {
+    decode_column(payload, JsonColumn::Jsonb)
 }
 
-/// Parses the payload of a row. The shape stays packed.
-pub(crate) fn decode_column(payload: &[u8], column: JsonColumn) -> Result<(Value, Shape)> {
+/// Parses the payload of a row.
+pub(crate) fn decode_column(payload: &[u8], column: JsonColumn) -> Result<Value> {
     parse(payload, Source::Row(column))
 }
 
-/// Parses JSON that a user wants to store. The shape counts towards the limit, and stays packed.
+/// Parses JSON that a user wants to store. The shape counts towards the limit.
 ///
 /// # Errors
 /// As [`decode`], but `INVALID`.
 #[cfg(feature = "grpc")]
-pub(crate) fn decode_input(json: &[u8]) -> Result<(Value, Shape)> {
+pub(crate) fn decode_input(json: &[u8]) -> Result<Value> {
     parse(json, Source::Write(&[])).map_err(|error| read::with_kind(Error::invalid, &error))
 }
 
-fn parse(payload: &[u8], source: Source<'_>) -> Result<(Value, Shape)> {
+fn parse(payload: &[u8], source: Source<'_>) -> Result<Value> {
     if payload.len() > PAYLOAD_BYTES_MAX {
         return Err(Error::internal(format!(
             "the payload has {} bytes, the limit is {PAYLOAD_BYTES_MAX}",

@@ -52,15 +52,15 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use self::row::Purpose;
 pub use crate::adapters::json::payload;
 use crate::core::policy::Rights;
 use crate::core::types::clock::{Clock, ManualClock, UnixMillis};
+use crate::core::types::entry::ReadPurpose;
 use crate::core::types::entry::{
-    Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, Read, Shapes, Ttl,
+    Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, Read, Ttl,
 };
 use crate::core::types::error::{Error, Outcome, Result};
-use crate::core::types::value::{Shape, Value};
+use crate::core::types::value::Value;
 
 pub use identifier::Identifier;
 #[cfg(feature = "postgres")]
@@ -286,15 +286,7 @@ impl Table {
     ///
     /// # Errors
     /// `INVALID` if the key is too long for its column; `INTERNAL` if the payload is not a valid value.
-    pub async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
-        Ok(self.shaped_entry(key, Purpose::Read).await?.map(|(entry, _)| entry))
-    }
-
-    pub(crate) async fn shaped_entry(
-        &self,
-        key: &Key,
-        purpose: Purpose,
-    ) -> Result<Option<(Entry, Shape)>> {
+    pub async fn entry(&self, key: &Key, purpose: ReadPurpose) -> Result<Option<Entry>> {
         loop {
             let entry = match self {
                 Self::Sqlite(table) => table.entry(key, purpose).await?,
@@ -334,7 +326,7 @@ impl Table {
 
     /// Runs a transaction for a read, whose errors have no outcome.
     async fn wait_for_writers(&self, checks: &[Operation]) -> Result<Decision> {
-        self.run(Transaction::new(checks, &Shapes::default())).await.map_err(|error| {
+        self.run(Transaction::new(checks)).await.map_err(|error| {
             let is_retryable = error.retryable() || error.outcome() == Some(Outcome::Unknown);
             let mut of_read = Error::new(error.kind(), error.message());
             for (name, value) in error.details() {
@@ -390,20 +382,10 @@ impl Table {
         value: &Value,
         ttl: Option<Ttl>,
     ) -> Result<Option<UnixMillis>> {
-        self.upsert_shaped(key, value, &Shape::Implied, ttl).await
-    }
-
-    pub(crate) async fn upsert_shaped(
-        &self,
-        key: &Key,
-        value: &Value,
-        shape: &Shape,
-        ttl: Option<Ttl>,
-    ) -> Result<Option<UnixMillis>> {
         match self {
-            Self::Sqlite(table) => table.upsert(key, value, shape, ttl).await,
+            Self::Sqlite(table) => table.upsert(key, value, ttl).await,
             #[cfg(feature = "postgres")]
-            Self::Postgres(table) => table.upsert(key, value, shape, ttl).await,
+            Self::Postgres(table) => table.upsert(key, value, ttl).await,
         }
     }
 

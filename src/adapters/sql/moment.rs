@@ -124,7 +124,7 @@ impl Moment {
     /// `INTERNAL`, with the key in `details.key`, if a payload is not a valid value.
     pub(crate) fn next_entries(&mut self) -> Result<Option<Read<Vec<Entry>>>> {
         let Some(batch) = self.batches.next().transpose()? else { return Ok(None) };
-        let mut read = Read::new(Vec::new());
+        let mut read = Read::new(Vec::new(), None);
         for saved in decode_rows(batch)? {
             let version = match (self.counter, saved.revision) {
                 (Some(Counter { epoch, .. }), Some(revision)) => {
@@ -133,9 +133,7 @@ impl Moment {
                 _ => Version::Unversioned,
             };
             let value = payload::decode_column(&saved.payload, self.column);
-            let (entry, shape) =
-                row::to_entry(&self.names, saved.key, value, Ok(saved.deadline), version)?;
-            read.shapes.insert(&entry.key, shape);
+            let entry = row::to_entry(&self.names, saved.key, value, Ok(saved.deadline), version)?;
             read.found.push(entry);
         }
         Ok(Some(read))

@@ -33,10 +33,10 @@ impl Refill {
         }
         // `jsonb` has forms of its own for NUL, negative zero and large floats.
         let convert = |json: &[u8]| {
-            let (value, shape) = payload::decode_column(json, self.column)?;
+            let value = payload::decode_column(json, self.column)?;
             match target {
-                JsonColumn::Text => payload::encode_shaped(&value, &shape),
-                JsonColumn::Jsonb => payload::encode_shaped_jsonb(&value, &shape),
+                JsonColumn::Text => payload::encode(&value),
+                JsonColumn::Jsonb => payload::encode_jsonb(&value),
             }
         };
         for row in &mut rows {

@@ -4,46 +4,35 @@ use crate::adapters::json::check_rewrite;
 use crate::adapters::json::payload::{self, JsonColumn};
 use crate::adapters::sql::TableNames;
 use crate::core::types::clock::UnixMillis;
-use crate::core::types::codec::Writer;
-use crate::core::types::entry::{Entry, Key, Page, Read, Version};
+use crate::core::types::entry::{Entry, Key, Page, Read, ReadPurpose, Version};
 use crate::core::types::error::{Error, Result};
-use crate::core::types::value::encoding::encode_shape;
-use crate::core::types::value::{Encoded, Shape, Value};
+use crate::core::types::value::Value;
+use crate::core::types::value_types::shape::SplitEncoding;
 
-/// What the reader of a row does with its value.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    /// It only returns the value. A number with too many digits becomes the nearest float.
-    Read,
-    /// It writes the value back, and must not change a number that another program has written.
-    Update,
-}
-
-/// Returns the value of a payload and its shape.
-pub(super) fn decode(json: &[u8], column: JsonColumn, purpose: Purpose) -> Result<(Value, Shape)> {
+/// Returns the value of a payload.
+pub(super) fn decode(json: &[u8], column: JsonColumn, purpose: ReadPurpose) -> Result<Value> {
     let document = payload::decode_column(json, column)?;
-    if purpose == Purpose::Update {
+    if purpose == ReadPurpose::Update {
         check_rewrite(&String::from_utf8_lossy(json))?;
     }
     Ok(document)
 }
 
-/// Builds an entry and its shape from the decoded columns of its row.
+/// Builds an entry from the decoded columns of its row.
 ///
 /// # Errors
 /// If `value` or `deadline` is an error. The error then names the key, the column and the table.
 pub(super) fn to_entry(
     names: &TableNames,
     key: Key,
-    value: Result<(Value, Shape)>,
+    value: Result<Value>,
     deadline: Result<Option<UnixMillis>>,
     version: Version,
-) -> Result<(Entry, Shape)> {
-    let (value, shape) =
-        value.map_err(|error| with_location(error, &key, names, names.payload.as_str()))?;
+) -> Result<Entry> {
+    let value = value.map_err(|error| with_location(error, &key, names, names.payload.as_str()))?;
     let expires_at =
         deadline.map_err(|error| with_location(error, &key, names, names.expire.as_str()))?;
-    Ok((Entry { key, value, version, expires_at }, shape))
+    Ok(Entry { key, value, version, expires_at })
 }
 
 /// Adds an entry to a page. Returns its size in the binary encoding, which counts towards the page's size.
@@ -53,16 +42,14 @@ pub(super) fn to_entry(
 pub(super) fn add_to_page(
     names: &TableNames,
     page: &mut Read<Page>,
-    (entry, shape): (Entry, Shape),
+    entry: Entry,
 ) -> Result<usize> {
-    let encoded = Encoded::new(&entry.value).map_err(|error| {
+    let encoded = SplitEncoding::new(&entry.value).map_err(|error| {
         let error = Error::internal(error.message());
         with_location(error, &entry.key, names, names.payload.as_str())
     })?;
-    let mut encoded_shape = Writer::new();
-    encode_shape(&mut encoded_shape, &shape);
-    let bytes = entry.key.as_str().len() + encoded.len() + encoded_shape.len();
-    page.push(entry, shape);
+    let bytes = entry.key.as_str().len() + encoded.size();
+    page.found.push(entry);
     Ok(bytes)
 }
 

@@ -23,9 +23,9 @@ use super::schema::{Dialect, FIELD_VERSION, Versions, is_schema_mismatch};
 use super::{Identifier, TableNames};
 use crate::core::kv::Rejection;
 use crate::core::types::clock::UnixMillis;
-use crate::core::types::entry::{Entry, Key, Operation, OperationResult, Shapes, Version};
+use crate::core::types::entry::{Entry, Key, Operation, OperationResult, Version};
 use crate::core::types::error::{Error, Result};
-use crate::core::types::value::{Shape, Value};
+use crate::core::types::value::Value;
 
 impl Versions {
     /// Checks the name of the column, and derives that of the counter.
@@ -143,7 +143,6 @@ pub(super) const SUPPRESSED: &str = "the table refuses a row: a trigger or a pol
 #[derive(Debug)]
 pub(crate) struct Transaction {
     pub(super) operations: Vec<Operation>,
-    shapes: Shapes,
     /// True if errors name the position of their operation.
     reports_index: bool,
 }
@@ -170,19 +169,13 @@ pub(super) struct Decision {
 }
 
 impl Transaction {
-    pub(crate) fn new(operations: &[Operation], shapes: &Shapes) -> Arc<Self> {
-        Arc::new(Self {
-            operations: operations.to_vec(),
-            shapes: shapes.clone(),
-            reports_index: true,
-        })
+    pub(crate) fn new(operations: &[Operation]) -> Arc<Self> {
+        Arc::new(Self { operations: operations.to_vec(), reports_index: true })
     }
 
     /// Creates the transaction for a call on one key.
-    pub(crate) fn single(operation: Operation, shape: &Shape) -> Arc<Self> {
-        let mut shapes = Shapes::default();
-        shapes.insert(operation.key(), shape.clone());
-        Arc::new(Self { operations: vec![operation], shapes, reports_index: false })
+    pub(crate) fn single(operation: Operation) -> Arc<Self> {
+        Arc::new(Self { operations: vec![operation], reports_index: false })
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &str> {
@@ -193,13 +186,13 @@ impl Transaction {
     pub(super) fn payloads(
         &self,
         check_key: impl Fn(&Key) -> Result<()>,
-        encode: impl Fn(&Value, &Shape) -> Result<Vec<u8>>,
+        encode: impl Fn(&Value) -> Result<Vec<u8>>,
     ) -> Result<Vec<Vec<u8>>> {
         let mut payloads = Vec::new();
         self.try_each(|operation| {
             check_key(operation.key())?;
-            if let Operation::Put { key, value, .. } = operation {
-                payloads.push(encode(value, self.shapes.packed(key))?);
+            if let Operation::Put { value, .. } = operation {
+                payloads.push(encode(value)?);
             }
             Ok(())
         })?;

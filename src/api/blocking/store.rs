@@ -6,10 +6,10 @@ use super::Watch;
 use super::runtime::Runtime;
 use crate::adapters::fork::Local;
 use crate::core::types::entry::{
-    Entry, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Ttl, Version,
+    Entry, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Ttl, Version,
 };
 use crate::core::types::error::{Error, Result};
-use crate::core::types::value::{Shape, Value};
+use crate::core::types::value::Value;
 use crate::stores::store::{Backend, Info, ResolvedWrite, StoreHandle, UpdateOptions, WatchQuery};
 
 /// A handle to a store. Its methods work like those of [`StoreHandle`], and block until they are
@@ -96,7 +96,7 @@ impl Store {
         self.wait(self.handle.entry(key))
     }
 
-    /// Returns the entry of a key with its shape and the position of the read.
+    /// Returns the entry of a key with the position of the read.
     ///
     /// # Errors
     /// As [`StoreHandle::read`].
@@ -105,7 +105,7 @@ impl Store {
         self.wait(self.handle.read(key))
     }
 
-    /// Returns one page of entries with their shapes and the position of the read.
+    /// Returns one page of entries with the position of the read.
     ///
     /// # Errors
     /// As [`StoreHandle::read_page`].
@@ -142,21 +142,6 @@ impl Store {
         self.wait(self.handle.put(key, value, options))
     }
 
-    /// Writes a value like [`put`](Self::put), and keeps its shape.
-    ///
-    /// # Errors
-    /// As [`StoreHandle::put_shaped`].
-    #[track_caller]
-    pub fn put_shaped(
-        &self,
-        key: &str,
-        value: Value,
-        shape: &Shape,
-        options: PutOptions,
-    ) -> Result<Entry> {
-        self.wait(self.handle.put_shaped(key, value, shape, options))
-    }
-
     /// Deletes a key and returns true if it was present. With `if_version`, deletes only that
     /// version.
     ///
@@ -183,19 +168,6 @@ impl Store {
     #[track_caller]
     pub fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
         self.wait(self.handle.transact(operations))
-    }
-
-    /// Executes a transaction like [`transact`](Self::transact), and keeps the shapes of its values.
-    ///
-    /// # Errors
-    /// As [`StoreHandle::transact_shaped`].
-    #[track_caller]
-    pub fn transact_shaped(
-        &self,
-        operations: &[Operation],
-        shapes: &Shapes,
-    ) -> Result<Vec<OperationResult>> {
-        self.wait(self.handle.transact_shaped(operations, shapes))
     }
 
     /// Retries the write that failed with `error`, whose outcome must be unknown, and returns its

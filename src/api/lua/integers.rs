@@ -73,7 +73,7 @@ fn check_value(value: &Value) -> Result<(), ConversionError> {
             }
             Ok(())
         }
-        Value::Boolean(_) | Value::Float(_) | Value::String(_) => Ok(()),
+        Value::Boolean(_) | Value::Float(_) | Value::String(_) | Value::Bytes(_) => Ok(()),
     }
 }
 

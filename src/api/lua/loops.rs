@@ -15,6 +15,7 @@ use super::{integers, memory, untouched, value};
 use crate::core::types::error::{Error, Outcome, Result};
 use crate::core::types::limits::VALUE_BYTES_MAX;
 use crate::core::types::value::{Encoded, Value};
+use crate::core::types::value_types::shape::SplitEncoding;
 use crate::core::update::incremented;
 use crate::stores::store::{StoreHandle, Update, UpdateOptions};
 
@@ -93,10 +94,9 @@ fn start(
 fn read(lua: &Lua, this: SelfArgument<ScriptUpdate>) -> CallResult {
     let (update, home) = args::self_argument(&this, "update")?;
     let operation = async move {
-        let read = update.0.read().await?;
-        let Some(entry) = read.found else { return Ok(update.1.clone()) };
+        let Some(entry) = update.0.read().await?.found else { return Ok(update.1.clone()) };
         integers::check_entry(&entry)?;
-        Encoded::with_shape(&entry.value, read.shapes.get(&entry.key)).map(Some)
+        Encoded::new(&entry.value).map(Some)
     };
     run_operation(lua, home, operation, untouched::record)
 }
@@ -108,9 +108,8 @@ fn write(
     let (update, home) = args::self_argument(&this, "update")?;
     let mut memory = CallMemory::new(lua);
     let new = args::store_value(&returned, &mut memory)?;
-    let (value, shape) = untouched::restore(&record, &returned, new, &mut memory)?;
-    let operation =
-        async move { Ok(update.0.write(value, &shape).await?.map(|entry| entry.value)) };
+    let value = untouched::restore(&record, &returned, new, &mut memory)?;
+    let operation = async move { Ok(update.0.write(value).await?.map(|entry| entry.value)) };
     run_operation(lua, home, operation, value_or_nil)
 }
 
@@ -163,7 +162,7 @@ fn get_many(lua: &Lua, (this, keys): (StoreArgument, LuaValue)) -> CallResult {
             let reads = Vec::from_iter(part.iter().map(|key| read_encoded(&handle, key)));
             for (key, value) in part.iter().zip(join_all(reads).await) {
                 if let Some(value) = value? {
-                    count(&mut bytes, key.len() + value.len())?;
+                    count(&mut bytes, key.len() + value.size())?;
                     found.push((key.clone(), value));
                 }
             }
@@ -178,17 +177,17 @@ fn get_many(lua: &Lua, (this, keys): (StoreArgument, LuaValue)) -> CallResult {
         CallMemory::new(lua).add(bytes)?;
         let table = lua.create_table()?;
         for (key, value) in found {
-            table.raw_set(key, value::as_lua_value(&value.decode()))?;
+            table.raw_set(key, value::as_lua_value(&value.into_value()))?;
         }
         Ok(LuaValue::Table(table))
     })
 }
 
 /// Reads a value for `get_many`. It waits in its encoding, which takes a fraction of its memory.
-async fn read_encoded(handle: &StoreHandle, key: &str) -> Result<Option<Encoded>> {
+async fn read_encoded(handle: &StoreHandle, key: &str) -> Result<Option<SplitEncoding>> {
     let Some(entry) = handle.read(key).await?.found else { return Ok(None) };
     integers::check_entry(&entry)?;
-    Encoded::new(&entry.value).map(Some)
+    SplitEncoding::new(&entry.value).map(Some)
 }
 
 fn set_many(lua: &Lua, (this, values, ttl): (StoreArgument, LuaValue, LuaValue)) -> CallResult {

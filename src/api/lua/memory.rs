@@ -35,6 +35,10 @@ impl<'a> CallMemory<'a> {
         Self { lua, bytes: 0, room: 0 }
     }
 
+    pub(super) const fn lua(&self) -> &'a Lua {
+        self.lua
+    }
+
     /// Counts further bytes. Beyond the limit, it fails like an allocation of Lua.
     pub(super) fn add(&mut self, bytes: usize) -> mlua::Result<()> {
         let left =

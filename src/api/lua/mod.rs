@@ -88,6 +88,7 @@ mod namespaces;
 mod sandbox;
 #[cfg(feature = "lua")]
 mod script;
+mod shapes;
 mod source;
 mod stack;
 mod store;

@@ -1,7 +1,7 @@
 //! Remembers what a script's update has read, so that its write keeps what the function has not touched.
 //!
-//! The tables that the function gets are numbered. So each keeps its nulls and its kind wherever the
-//! function moves it, and none needs a metatable.
+//! The tables that the function gets are numbered. So a table that the function builds anew can be told from
+//! one that it has only moved.
 
 use mlua::{AnyUserData, Lua, Table, Value as LuaValue};
 
@@ -9,8 +9,8 @@ use super::call_error::CallError;
 use super::memory::{self, CallMemory};
 use super::{integers, value};
 use crate::core::types::footprint;
-use crate::core::types::value::merge::{Document, Identities, Part, Sight};
-use crate::core::types::value::{Encoded, Shape, Value};
+use crate::core::types::value::merge::{Identities, Part, Sight};
+use crate::core::types::value::{Encoded, Value};
 
 /// Returns the record of a read: its `value`, the `stored` document, and under each table of the value its number.
 pub(super) fn record(lua: &Lua, stored: Option<Encoded>) -> mlua::Result<LuaValue> {
@@ -34,25 +34,18 @@ pub(super) fn restore(
     returned: &LuaValue,
     new: Value,
     memory: &mut CallMemory<'_>,
-) -> Result<Document, CallError> {
+) -> Result<Value, CallError> {
     let Some(stored) = record.raw_get::<Option<AnyUserData>>("stored")? else {
-        return Ok((new, Shape::Implied));
+        return Ok(new);
     };
-    let stored = stored.take::<Encoded>()?;
-    let (value, shape) = (stored.decode(), stored.shape());
-    memory.add(footprint::of_value(&value) + footprint::of_shape(&shape))?;
-    let stored = Part::new(&value, &shape);
+    let stored = stored.take::<Encoded>()?.decode();
+    memory.add(footprint::of_value(&stored))?;
     let mut tables = Vec::new();
     let mut identities = Identities::default();
-    collect_tables(stored, &mut tables);
+    collect_tables(Part::new(&stored), &mut tables);
     for_each_table(&new, returned, &mut |copy, table| {
         if let Some(number) = record.raw_get::<Option<usize>>(table)? {
-            // Each further use of a table copies its nulls.
-            let (origin, is_used) = &mut tables[number];
-            if std::mem::replace(is_used, true) {
-                memory.add(footprint::of_shape(origin.shape))?;
-            }
-            identities.add(copy, *origin);
+            identities.add(copy, tables[number]);
         }
         Ok(())
     })?;
@@ -61,7 +54,7 @@ pub(super) fn restore(
         identities: Some(&identities),
         ..Sight::default()
     };
-    Ok(sight.merge(stored, Part::plain(&value), Part::plain(&new))?)
+    Ok(sight.merge(&stored, &stored, &new)?)
 }
 
 /// Visits each table of a value, together with its twin in Lua.
@@ -72,7 +65,7 @@ fn for_each_table(
 ) -> mlua::Result<()> {
     let LuaValue::Table(twin) = twin else { return Ok(()) };
     visit(value, twin)?;
-    for (key, member) in Part::plain(value).members() {
+    for (key, member) in Part::new(value).members() {
         if let Some(inner @ Value::Table(_)) = member.value {
             for_each_table(inner, &twin.raw_get(value::as_lua_key(&key))?, visit)?;
         }
@@ -80,10 +73,10 @@ fn for_each_table(
     Ok(())
 }
 
-/// Lists the tables in the order of [`for_each_table`], each as not yet used.
-fn collect_tables<'a>(part: Part<'a>, tables: &mut Vec<(Part<'a>, bool)>) {
+/// Lists the tables in the order of [`for_each_table`].
+fn collect_tables<'a>(part: Part<'a>, tables: &mut Vec<Part<'a>>) {
     if part.table().is_some() {
-        tables.push((part, false));
+        tables.push(part);
         part.members().into_iter().for_each(|(_, member)| collect_tables(member, tables));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A value from Lua is copied whole and without metamethods: the copy of a table has the members
 //! that `next` returns. A value for Lua is created again in every call, so a script's table and a
-//! stored value never share data.
+//! stored value never share data. A table that came from a store gets its [shape](super::shapes) back.
 //!
 //! A table that occurs twice is copied twice. The size is counted during the copy, so a small table
 //! that expands to an exponentially large tree fails at the size limit, before memory runs out.
@@ -13,6 +13,7 @@ use mlua::{Either, IntoLua, Lua, Table as LuaTable, Value as LuaValue};
 
 use super::call_error::CallError;
 use super::memory::CallMemory;
+use super::shapes;
 use crate::core::types::entry::Entry;
 use crate::core::types::footprint;
 use crate::core::types::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
@@ -75,7 +76,9 @@ impl IntoLua for ValueRef<'_> {
             Value::Boolean(boolean) => LuaValue::Boolean(*boolean),
             Value::Integer(integer) => integer.into_lua(lua)?,
             Value::Float(float) => LuaValue::Number(*float),
-            Value::String(bytes) => LuaValue::String(lua.create_string(bytes)?),
+            Value::String(bytes) | Value::Bytes(bytes) => {
+                LuaValue::String(lua.create_string(bytes)?)
+            }
             Value::Table(table) => LuaValue::Table(table_to_lua(lua, table)?),
         })
     }
@@ -108,13 +111,16 @@ pub(super) fn entry_to_lua(lua: &Lua, entry: Entry) -> mlua::Result<LuaValue> {
 fn table_to_lua(lua: &Lua, table: &Table) -> mlua::Result<LuaTable> {
     let non_array_pairs =
         table.non_array_pairs().map(|(key, value)| (as_lua_key(key), as_lua_value(value)));
-    if table.array().is_empty() {
-        return lua.create_table_from(non_array_pairs);
-    }
-    let lua_table = lua.create_sequence_from(table.array().iter().map(as_lua_value))?;
-    for (key, value) in non_array_pairs {
-        lua_table.raw_set(key, value)?;
-    }
+    let lua_table = if table.array().is_empty() {
+        lua.create_table_from(non_array_pairs)?
+    } else {
+        let lua_table = lua.create_sequence_from(table.array().iter().map(as_lua_value))?;
+        for (key, value) in non_array_pairs {
+            lua_table.raw_set(key, value)?;
+        }
+        lua_table
+    };
+    shapes::remember(lua, table, &lua_table)?;
     Ok(lua_table)
 }
 
@@ -309,6 +315,10 @@ impl LuaReader {
                 .map_err(|error| error.at(&key))?;
             table.insert(key, value);
         }
+
+        shapes::restore(memory.lua(), source, &mut table).map_err(ValueError::Lua)?;
+        self.count_bytes(table.nulls().map(|key| key.as_scalar().size() + 1).sum())?;
+        memory.add(footprint::of_nulls(&table)).map_err(ValueError::Lua)?;
 
         self.leave_table();
         Ok(Value::Table(table))

@@ -14,13 +14,13 @@ use super::stores::Stores;
 use crate::adapters::transport::Secret;
 use crate::core::policy::Actor;
 use crate::core::types::entry::{
-    Change, Condition, Key, Operation, OperationResult, PutOptions, Shapes, Ttl, Version,
+    Change, Condition, Key, Operation, OperationResult, PutOptions, Ttl, Version,
 };
 use crate::core::types::error::{Error, ErrorKind, Outcome, Result};
 use crate::core::types::limits::{
     SERVER_IDLE_MS_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, VALUE_BYTES_MAX,
 };
-use crate::core::types::value::{Encoded, Shape, Value};
+use crate::core::types::value::{Encoded, Value};
 use crate::network::node::{GaugeGuard, ServerMetrics};
 use crate::stores::store::{Backend, StoreHandle, Watch, WatchQuery};
 
@@ -149,18 +149,12 @@ impl Caller {
         &self,
         store: &str,
         operation: Operation,
-        shapes: &Shapes,
         request_id: Option<&str>,
     ) -> Result<OperationResult, CallError> {
         Ok(match (operation, request_id) {
             (Operation::Put { key, value, options }, None) => {
                 let store = self.store(store).await?;
-                // A program's own store may match on the shape.
-                let shape = match self.stores {
-                    Stores::Engine(_) => shapes.packed(&key),
-                    Stores::One(_) => shapes.get(&key),
-                };
-                let put = store.put_shaped(key.as_str(), value, shape, options);
+                let put = store.put(key.as_str(), value, options);
                 OperationResult::Put(self.shared.answer_before_stop(put).await?)
             }
             (Operation::Delete { key, if_version }, None) => {
@@ -168,9 +162,7 @@ impl Caller {
                 let delete = store.delete(key.as_str(), if_version);
                 OperationResult::Deleted(self.shared.answer_before_stop(delete).await?)
             }
-            (operation, _) => {
-                self.transact(store, &[operation], shapes, request_id).await?.remove(0)
-            }
+            (operation, _) => self.transact(store, &[operation], request_id).await?.remove(0),
         })
     }
 
@@ -179,13 +171,12 @@ impl Caller {
         &self,
         store: &str,
         operations: &[Operation],
-        shapes: &Shapes,
         request_id: Option<&str>,
     ) -> Result<Vec<OperationResult>, CallError> {
         let handle = self.store(store).await?;
         let owner = SessionOwner { actor: self.actor.id(), store };
         let stamp = request_id.map(|id| self.shared.signer.stamp(id, owner)).transpose()?;
-        let transaction = handle.transact_in_session(stamp, operations, shapes);
+        let transaction = handle.transact_in_session(stamp, operations);
         if stamp.is_none() {
             return Ok(self.shared.answer_before_stop(transaction).await?);
         }
@@ -205,7 +196,7 @@ impl Caller {
         store: &str,
         prefix: Vec<u8>,
         after: Option<&str>,
-    ) -> Result<BoxStream<'static, Result<(Change, Shapes)>>> {
+    ) -> Result<BoxStream<'static, Result<Change>>> {
         let query = WatchQuery { prefix, after: after.map(Version::parse).transpose()? };
         let permit = Arc::clone(&self.shared.watch_permits).try_acquire_owned().map_err(|_| {
             let limit = self.shared.watches_max;
@@ -223,9 +214,9 @@ impl Caller {
             _counted: self.shared.metrics.watches.hold(),
         };
 
-        let start = stream::iter([Ok((open.progress(), Shapes::default()))]);
+        let start = stream::iter([Ok(open.progress())]);
         let changes = stream::try_unfold(open, |mut open| async {
-            Ok(open.next().await?.map(|change| ((change, open.watch.shapes()), open)))
+            Ok(open.next().await?.map(|change| (change, open)))
         });
         Ok(start.chain(changes).boxed())
     }
@@ -317,28 +308,26 @@ impl WriteFields<'_> {
     }
 }
 
-/// Collects the operations of a transaction, with the shapes of their values, while they are parsed.
+/// Collects the operations of a transaction while they are parsed.
 ///
 /// It stops after the first operation beyond a limit, which is enough for the store to reject them all.
 pub(super) fn read_operations(
-    parsed: impl Iterator<Item = Result<(Operation, Shape)>>,
-) -> Result<(Vec<Operation>, Shapes)> {
+    parsed: impl Iterator<Item = Result<Operation>>,
+) -> Result<Vec<Operation>> {
     let mut operations = Vec::new();
-    let mut shapes = Shapes::default();
     let mut bytes = 0;
     for (index, parsed) in (1_usize..).zip(parsed) {
         let with_index = |error: Error| error.with_detail("index", index);
-        let (operation, shape) = parsed.map_err(with_index)?;
-        if let Operation::Put { key, value, .. } = &operation {
-            bytes += Encoded::with_shape(value, &shape).map_err(with_index)?.len();
-            shapes.insert(key, shape);
+        let operation = parsed.map_err(with_index)?;
+        if let Operation::Put { value, .. } = &operation {
+            bytes += Encoded::new(value).map_err(with_index)?.len();
         }
         operations.push(operation);
         if index > TRANSACTION_OPERATIONS_MAX || bytes > TRANSACTION_BYTES_MAX {
             break;
         }
     }
-    Ok((operations, shapes))
+    Ok(operations)
 }
 
 /// Rejects a huge key, version or other text before it is copied, or quoted in an error.

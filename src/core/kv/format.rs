@@ -3,7 +3,7 @@
 //! | version | adds |
 //! |---|---|
 //! | 1 | |
-//! | 2 | the [shapes](crate::value::Shape) of values; a hash of its writes with each cached result |
+//! | 2 | the [shapes](crate::value) of values; a hash of its writes with each cached result |
 //! | 3 | puts with a [deadline](crate::entry::Ttl::until) |
 //! | 4 | increments, and their cached results; requests for puts that keep a deadline |
 //!

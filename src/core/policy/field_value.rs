@@ -24,7 +24,7 @@ impl<'a> From<&'a Value> for FieldValue<'a> {
             Value::Boolean(boolean) => Self::Boolean(*boolean),
             Value::Integer(integer) => Self::Integer(*integer),
             Value::Float(float) => Self::Float(*float),
-            Value::String(bytes) => Self::Bytes(bytes),
+            Value::String(bytes) | Value::Bytes(bytes) => Self::Bytes(bytes),
             Value::Table(table) => Self::Table(table),
         }
     }
@@ -59,7 +59,7 @@ impl FieldValue<'_> {
             (Self::Table(table), part) => {
                 table.array().iter().any(|item| FieldValue::from(item).equals(part))
             }
-            (Self::Bytes(bytes), Value::String(part)) => {
+            (Self::Bytes(bytes), Value::String(part) | Value::Bytes(part)) => {
                 part.is_empty() || bytes.windows(part.len()).any(|window| window == part)
             }
             _ => false,

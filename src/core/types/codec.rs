@@ -150,7 +150,6 @@ impl Writer {
     }
 
     /// Removes all bytes, and keeps the memory.
-    #[cfg(feature = "store")]
     pub(crate) fn clear(&mut self) {
         self.0.clear();
     }

@@ -3,7 +3,6 @@
 //!
 //! A [`Key`], [`Version`] or [`Ttl`] is checked when it is created, so it is always valid.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroU64;
 use std::ops::Range;
@@ -13,7 +12,7 @@ use crate::core::types::clock::{UnixMillis, milliseconds_of};
 use crate::core::types::error::{Error, Result};
 use crate::core::types::hlc::HybridTime;
 use crate::core::types::limits::{KEY_BYTES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, TTL_MS_MAX};
-use crate::core::types::value::{Shape, Value};
+use crate::core::types::value::Value;
 
 /// Largest wall time that fits into a [`StampVersion`].
 const WALL_MAX: u64 = (1 << 48) - 1;
@@ -590,7 +589,17 @@ pub struct Change {
     pub events: Vec<Event>,
 }
 
-/// Entry or page, with the position at which the store has read it and the shapes of its values.
+/// What the caller of a store does with an entry that it reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReadPurpose {
+    /// It only returns the value. In an SQL row, a number with too many digits becomes the nearest float.
+    Get,
+    /// It writes the value back, so the read fails if that would change what another program has stored.
+    Update,
+}
+
+/// Entry or page, with the position at which the store has read it.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Read<T> {
@@ -598,36 +607,23 @@ pub struct Read<T> {
     pub found: T,
     /// Version of the last change that the read has seen. A watch after it misses no change.
     ///
-    /// None in a store without watches, and if the node that has answered knows only format 1.
+    /// None in a store without watches.
     pub position: Option<Version>,
-    /// Shapes of the values in `found`.
-    pub shapes: Shapes,
 }
 
 impl<T> Read<T> {
-    /// Creates a read without a position and without shapes.
-    pub fn new(found: T) -> Self {
-        Self { found, position: None, shapes: Shapes::default() }
+    /// Creates the read of a store. One without watches has no position.
+    pub const fn new(found: T, position: Option<Version>) -> Self {
+        Self { found, position }
     }
 }
 
-#[cfg(feature = "store")]
 impl Read<Option<Entry>> {
-    pub(crate) fn of_entry(entry: Option<(Entry, Shape)>, position: Option<Version>) -> Self {
-        let mut shapes = Shapes::default();
-        let found = entry.map(|(entry, shape)| {
-            shapes.insert(&entry.key, shape);
-            entry
-        });
-        Self { found, position, shapes }
-    }
-
     /// Returns the read of a present entry, or `NOT_FOUND` with the position in `details.position`.
     #[cfg(any(feature = "grpc", feature = "lua-api"))]
     pub(crate) fn into_present(self, key: &str) -> Result<Read<Entry>> {
-        let Self { found, position, shapes } = self;
-        match (found, position) {
-            (Some(found), _) => Ok(Read { found, position, shapes }),
+        match (self.found, self.position) {
+            (Some(found), position) => Ok(Read { found, position }),
             (None, None) => Err(Error::absent(key)),
             (None, Some(at)) => Err(Error::absent(key).with_detail("position", at.to_string())),
         }
@@ -635,54 +631,13 @@ impl Read<Option<Entry>> {
 }
 
 #[cfg(feature = "store")]
-impl Read<Page> {
-    /// Appends an entry to the page, and moves the cursor to its key.
-    pub(crate) fn push(&mut self, entry: Entry, shape: Shape) {
-        self.shapes.insert(&entry.key, shape);
-        entry.key.as_str().clone_into(&mut self.found.cursor);
-        self.found.items.push(entry);
+impl Page {
+    /// Appends an entry, and moves the cursor to its key.
+    pub(crate) fn push(&mut self, entry: Entry) {
+        entry.key.as_str().clone_into(&mut self.cursor);
+        self.items.push(entry);
     }
 }
-
-/// Shapes of the values of a read, a change or a transaction, by key.
-#[derive(Clone, Debug, Default)]
-pub struct Shapes(BTreeMap<Key, Shape>);
-
-impl Shapes {
-    /// Returns the shape of a key's value.
-    #[must_use]
-    pub fn get(&self, key: &Key) -> &Shape {
-        self.packed(key).unpacked()
-    }
-
-    /// Returns a shape that may be packed, for an encoder or for one of the engine's own stores.
-    pub(crate) fn packed(&self, key: &Key) -> &Shape {
-        self.0.get(key).unwrap_or(&Shape::Implied)
-    }
-
-    /// Sets the shape of a key's value.
-    pub fn insert(&mut self, key: &Key, shape: Shape) {
-        if shape == Shape::Implied {
-            self.0.remove(key);
-        } else {
-            self.0.insert(key.clone(), shape);
-        }
-    }
-
-    /// Returns true if each value implies its shape.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-}
-
-impl PartialEq for Shapes {
-    fn eq(&self, other: &Self) -> bool {
-        self.0.keys().chain(other.0.keys()).all(|key| self.get(key) == other.get(key))
-    }
-}
-
-impl Eq for Shapes {}
 
 #[cfg(test)]
 mod tests {

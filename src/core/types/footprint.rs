@@ -1,7 +1,7 @@
 //! Estimates the memory of decoded values, which can be hundreds of times their encoded size.
 
 use super::entry::{Entry, ListQuery};
-use super::value::{Shape, Table, TableKey, Value};
+use super::value::{Table, TableKey, Value};
 
 /// Number of pairs for which a node of a `BTreeMap` has room.
 const NODE_PAIRS: usize = 11;
@@ -14,11 +14,9 @@ impl PageRoom {
         Self(query.memory_max)
     }
 
-    pub fn take(&mut self, (entry, shape): &(Entry, Shape)) {
+    pub fn take(&mut self, entry: &Entry) {
         if let Some(room) = &mut self.0 {
-            *room = room.saturating_sub(
-                entry.key.as_str().len() + of_value(&entry.value) + of_shape(shape),
-            );
+            *room = room.saturating_sub(entry.key.as_str().len() + of_value(&entry.value));
         }
     }
 
@@ -30,23 +28,22 @@ impl PageRoom {
 /// Returns the heap memory of a value in bytes.
 pub(crate) fn of_value(value: &Value) -> usize {
     match value {
-        Value::String(bytes) => bytes.len(),
+        Value::String(bytes) | Value::Bytes(bytes) => bytes.len(),
         Value::Table(table) => {
             let pairs = table.non_array_pairs().map(|(key, value)| of_key(key) + of_value(value));
-            of_slots(table) + table.array().iter().map(of_value).chain(pairs).sum::<usize>()
+            let values = table.array().iter().map(of_value).chain(pairs);
+            of_slots(table) + of_nulls(table) + values.sum::<usize>()
         }
         _ => 0,
     }
 }
 
-/// Returns the heap memory of a shape in bytes.
-pub(crate) fn of_shape(shape: &Shape) -> usize {
-    let (Shape::List(parts) | Shape::Map(parts)) = shape.unpacked() else { return 0 };
-    of_map::<Shape>(parts.len())
-        + parts.iter().map(|(key, it)| of_key(key) + of_shape(it)).sum::<usize>()
+/// Returns the heap memory of the nulls of a table, without those of its inner tables.
+pub(crate) fn of_nulls(table: &Table) -> usize {
+    of_map::<()>(table.null_count()) + table.nulls().map(of_key).sum::<usize>()
 }
 
-/// Returns the heap memory of a table without that of its strings and inner tables.
+/// Returns the heap memory of a table without that of its strings, nulls and inner tables.
 pub(crate) fn of_slots(table: &Table) -> usize {
     // A `Vec` starts with room for four items.
     table.array().len().next_multiple_of(4) * size_of::<Value>()

@@ -116,7 +116,7 @@ fn to_yaml(value: &Value) -> Content {
         Value::Float(float) if float.is_finite() => unquoted(format!("{float:?}")),
         Value::Float(float) if float.is_nan() => unquoted(".nan"),
         Value::Float(float) => unquoted(if *float > 0.0 { ".inf" } else { "-.inf" }),
-        Value::String(bytes) => match std::str::from_utf8(bytes) {
+        Value::String(bytes) | Value::Bytes(bytes) => match std::str::from_utf8(bytes) {
             Ok(text) => quoted(text),
             // YAML strings are UTF-8. Write null instead, which validation rejects.
             Err(_) => unquoted("null"),

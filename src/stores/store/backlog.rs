@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicIsize, Ordering};
 
 use super::watch_cursor::missed_changes_error;
-use crate::core::types::entry::{Change, Shapes, Version};
+use crate::core::types::entry::{Change, Version};
 use crate::core::types::error::Result;
 use crate::core::types::footprint;
 use crate::core::types::limits::reaches;
-use crate::core::types::value::{Encoded, Value};
+use crate::core::types::value::Value;
+use crate::core::types::value_types::shape::SplitEncoding;
 
 /// Memory from which on a backlog takes no further change, in bytes.
 const BACKLOG_BYTES_MAX: usize = 256 << 10;
@@ -26,8 +27,6 @@ pub(super) struct Backlog {
     has_filled_up: bool,
     /// Version of the last change that the reader has got, or from which it has resumed.
     delivered: Option<Version>,
-    /// Shapes of the last change that the reader has got.
-    pub shapes: Shapes,
     /// Bytes that are left for this backlog and the others of a script with a memory limit.
     pub shared_room: Option<Arc<AtomicIsize>>,
 }
@@ -48,7 +47,6 @@ pub(super) fn is_used_up(shared_room: Option<&Arc<AtomicIsize>>) -> bool {
 struct Item {
     position_before: Option<Version>,
     change: Result<Change>,
-    shapes: Shapes,
     bytes: usize,
     _share: Option<Share>,
 }
@@ -73,12 +71,7 @@ impl Backlog {
     }
 
     /// Adds a change, or the error that ends the watch and fills the backlog.
-    pub fn push(
-        &mut self,
-        position_before: Option<Version>,
-        change: Result<Change>,
-        shapes: Shapes,
-    ) {
+    pub fn push(&mut self, position_before: Option<Version>, change: Result<Change>) {
         let reason = change.as_ref().err().and_then(|error| error.detail("reason")?.as_str());
         if reason == Some("compacted") && self.is_full() {
             self.items.truncate(1);
@@ -103,27 +96,21 @@ impl Backlog {
             room.fetch_sub(bytes, Ordering::Relaxed);
             Share(room, bytes)
         });
-        let shapes = self.wanted(shapes);
         let had_room = !self.is_full();
         self.bytes += bytes;
         self.has_filled_up = had_room && self.is_full() && change.is_ok();
-        self.items.push_back(Item { position_before, change, shapes, bytes, _share: share });
-    }
-
-    fn wanted(&self, shapes: Shapes) -> Shapes {
-        if self.shared_room.is_some() { Shapes::default() } else { shapes }
+        self.items.push_back(Item { position_before, change, bytes, _share: share });
     }
 
     pub fn pop(&mut self) -> Option<Result<Change>> {
         let item = self.items.pop_front()?;
         self.bytes -= item.bytes;
-        Some(self.deliver(item.change, item.shapes))
+        Some(self.deliver(item.change))
     }
 
     /// Records what the reader gets.
-    pub fn deliver(&mut self, change: Result<Change>, shapes: Shapes) -> Result<Change> {
-        let shapes = self.wanted(shapes);
-        change.inspect(|change| (self.delivered, self.shapes) = (Some(change.revision), shapes))
+    pub fn deliver(&mut self, change: Result<Change>) -> Result<Change> {
+        change.inspect(|change| self.delivered = Some(change.revision))
     }
 
     /// Returns the position of the reader, given that of the source.
@@ -134,8 +121,10 @@ impl Backlog {
 
 fn memory_of(value: &Value) -> usize {
     match value {
-        Value::String(bytes) => bytes.len(),
-        Value::Table(_) => Encoded::new(value).map_or(0, |it| it.len()) * TABLE_GROWTH,
+        Value::String(bytes) | Value::Bytes(bytes) => bytes.len(),
+        Value::Table(_) => {
+            SplitEncoding::new(value).map_or(0, |encoding| encoding.size()) * TABLE_GROWTH
+        }
         _ => 0,
     }
 }

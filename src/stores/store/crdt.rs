@@ -18,10 +18,12 @@ use crate::core::crdt::VisibleValue;
 use crate::core::gossip::ReplicaKind;
 use crate::core::kv::{KeyPage, QualifiedKey};
 use crate::core::policy::Rights;
-use crate::core::types::entry::{Entry, Key, ListQuery, Page, PutOptions, Read, Version};
+use crate::core::types::entry::{
+    Entry, Key, ListQuery, Page, PutOptions, Read, ReadPurpose, Version,
+};
 use crate::core::types::error::Result;
 use crate::core::types::keyspace::Keyspace;
-use crate::core::types::value::{Encoded, Shape, Value};
+use crate::core::types::value::{Encoded, Value};
 use crate::network::cluster::{ClusterAccess, Replicas};
 use crate::network::protocol::ReplicaWriteResult;
 
@@ -86,13 +88,9 @@ impl Store for CrdtStore {
         Self::common_info(self.replicas.kind() == ReplicaKind::Durable)
     }
 
-    async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
-        Ok(self.read(key).await?.found)
-    }
-
-    async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
+    async fn read(&self, key: &Key, _: ReadPurpose) -> Result<Read<Option<Entry>>> {
         let stored = self.replicas.get(self.qualified_key(key), TIMEOUT).await?;
-        Ok(Read::of_entry(stored.map(|stored| replica_value_to_entry(key.clone(), &stored)), None))
+        Ok(Read::new(stored.map(|stored| replica_value_to_entry(key.clone(), &stored)), None))
     }
 
     async fn has(&self, key: &Key) -> Result<bool> {
@@ -100,17 +98,7 @@ impl Store for CrdtStore {
     }
 
     async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
-        self.put_shaped(key, value, &Shape::Implied, options).await
-    }
-
-    async fn put_shaped(
-        &self,
-        key: Key,
-        value: Value,
-        shape: &Shape,
-        options: PutOptions,
-    ) -> Result<Entry> {
-        let encoded = Encoded::with_shape(&value, shape)?;
+        let encoded = Encoded::new(&value)?;
         let written =
             self.replicas.put(self.qualified_key(&key), encoded, options.ttl, TIMEOUT).await?;
         Ok(Entry { key, value, version: written.stamp.into(), expires_at: written.deadline })
@@ -120,10 +108,6 @@ impl Store for CrdtStore {
         let ReplicaWriteResult { was_shown: key_existed, .. } =
             self.replicas.delete(self.qualified_key(key), TIMEOUT).await?;
         Ok(key_existed)
-    }
-
-    async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
-        Ok(self.read_page(query, rights).await?.found)
     }
 
     async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
@@ -138,10 +122,10 @@ impl Store for CrdtStore {
     }
 }
 
-/// Converts a value from a CRDT replica to an [`Entry`] and its shape.
-pub(super) fn replica_value_to_entry(key: Key, stored: &VisibleValue) -> (Entry, Shape) {
+/// Converts a value from a CRDT replica to an [`Entry`].
+pub(super) fn replica_value_to_entry(key: Key, stored: &VisibleValue) -> Entry {
     let (value, version) = (stored.value.decode(), stored.stamp.into());
-    (Entry { key, value, version, expires_at: stored.deadline }, stored.value.packed_shape())
+    Entry { key, value, version, expires_at: stored.deadline }
 }
 
 pub(super) fn to_page(query: &ListQuery, page: KeyPage<VisibleValue>) -> Read<Page> {

@@ -14,12 +14,12 @@ use super::{Backend, Info, ResolvedWrite, Scan, Store, Watch, WatchQuery};
 use crate::core::kv::SessionStamp;
 use crate::core::policy::{Permission, Rights, Subject};
 use crate::core::types::entry::{
-    Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes,
-    Ttl, Version,
+    Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read,
+    ReadPurpose, Ttl, Version,
 };
 use crate::core::types::error::{Error, Outcome, Result};
 use crate::core::types::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
-use crate::core::types::value::{Encoded, Shape, Value};
+use crate::core::types::value::{Encoded, Value};
 
 /// Name of the error detail that identifies a write operation whose outcome is unknown.
 const WRITE_ID_DETAIL: &str = "operation";
@@ -167,14 +167,11 @@ impl StoreHandle {
     /// # Errors
     /// Fails with `PERMISSION_DENIED` if the caller lacks the permission `store.key.get`.
     pub async fn entry(&self, key: &str) -> Result<Option<Entry>> {
-        let store = self.store()?;
-        let key = Key::new(key)?;
-        self.check_key_permission(Permission::KeyGet, &key)?;
-        store.entry(&key).await
+        Ok(self.read(key).await?.found)
     }
 
-    /// Returns the entry of a key like [`entry`](Self::entry), with its shape and the position of the
-    /// read. An absent key has a position too.
+    /// Returns the entry of a key like [`entry`](Self::entry), with the position of the read.
+    /// An absent key has a position too.
     ///
     /// ```
     /// # use plimsoll::store::{MemoryOptions, MemoryStore, StoreHandle, WatchQuery};
@@ -193,10 +190,8 @@ impl StoreHandle {
     /// # Errors
     /// As [`entry`](Self::entry).
     pub async fn read(&self, key: &str) -> Result<Read<Option<Entry>>> {
-        let store = self.store()?;
-        let key = Key::new(key)?;
-        self.check_key_permission(Permission::KeyGet, &key)?;
-        store.read(&key).await
+        self.check_released()?;
+        self.read_for(ReadPurpose::Get, &Key::new(key)?).await
     }
 
     /// Returns true if the key is present.
@@ -235,28 +230,14 @@ impl StoreHandle {
         value: impl Into<Value>,
         options: PutOptions,
     ) -> Result<Entry> {
-        self.put_shaped(key, value.into(), &Shape::Implied, options).await
-    }
-
-    /// Writes a value like [`put`](Self::put), and keeps its shape for [`read`](Self::read).
-    ///
-    ///
-    /// # Errors
-    /// Those of [`put`](Self::put), and `INVALID` if the shape does not fit the value.
-    pub async fn put_shaped(
-        &self,
-        key: &str,
-        value: Value,
-        shape: &Shape,
-        options: PutOptions,
-    ) -> Result<Entry> {
+        let value = value.into();
         let attempt = async {
             let store = self.store()?;
             let key = Key::new(key)?;
             // Check permissions first: later errors could reveal something about the store.
             self.check_write_permissions(Permission::KeySet, &key, options.condition)?;
             self.check_condition_supported(options.condition)?;
-            store.put_shaped(key, value, shape, options).await
+            store.put(key, value, options).await
         };
 
         // A failed write had no effect, unless the store is in doubt, as after a timeout.
@@ -317,7 +298,7 @@ impl StoreHandle {
         Ok(self.read_page(query).await?.found)
     }
 
-    /// Returns one page like [`list`](Self::list), with its shapes and the position of the read.
+    /// Returns one page like [`list`](Self::list), with the position of the read.
     ///
     /// To miss no change of a list of several pages, watch after the position of the *first* page.
     /// Later pages may already contain some of the changes that the watch then reports.
@@ -362,19 +343,7 @@ impl StoreHandle {
     /// - `INVALID` if the store has no transactions, a key occurs twice, or the transaction is too
     ///   large.
     pub async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
-        self.transact_shaped(operations, &Shapes::default()).await
-    }
-
-    /// Executes a transaction like [`transact`](Self::transact), and keeps the shapes of its values.
-    ///
-    /// # Errors
-    /// Those of [`transact`](Self::transact) and [`put_shaped`](Self::put_shaped).
-    pub async fn transact_shaped(
-        &self,
-        operations: &[Operation],
-        shapes: &Shapes,
-    ) -> Result<Vec<OperationResult>> {
-        self.transact_in_session(None, operations, shapes).await
+        self.transact_in_session(None, operations).await
     }
 
     /// Executes a transaction like [`transact`](Self::transact), and at most once for each `stamp`.
@@ -384,7 +353,6 @@ impl StoreHandle {
         &self,
         stamp: Option<SessionStamp>,
         operations: &[Operation],
-        shapes: &Shapes,
     ) -> Result<Vec<OperationResult>> {
         let attempt = async {
             let store = self.store()?;
@@ -393,11 +361,11 @@ impl StoreHandle {
 
             let supports_transactions = self.shared.info.transact;
             self.require_feature(supports_transactions, "transactions")?;
-            validate_transaction(operations, shapes)?;
+            validate_transaction(operations)?;
             check_each(operations, |operation| {
                 self.check_condition_supported(operation.condition())
             })?;
-            store.transact_shaped(stamp, operations, shapes).await
+            store.transact(stamp, operations).await
         };
 
         // A failed write had no effect, unless the store is in doubt, as after a timeout.
@@ -502,11 +470,14 @@ impl StoreHandle {
         Ok(key)
     }
 
-    /// Works like [`read`](Self::read), but fails if writing the value back would change what is stored.
-    pub(super) async fn read_for_update(&self, key: &Key) -> Result<Read<Option<Entry>>> {
+    pub(super) async fn read_for(
+        &self,
+        purpose: ReadPurpose,
+        key: &Key,
+    ) -> Result<Read<Option<Entry>>> {
         let store = self.store()?;
         self.check_key_permission(Permission::KeyGet, key)?;
-        store.read_for_update(key).await
+        store.read(key, purpose).await
     }
 
     /// Returns the store without the checks of this handle.
@@ -655,7 +626,7 @@ fn check_each(operations: &[Operation], check: impl Fn(&Operation) -> Result<()>
 }
 
 /// Checks the limits of a transaction, and that every key occurs only once.
-fn validate_transaction(operations: &[Operation], shapes: &Shapes) -> Result<()> {
+fn validate_transaction(operations: &[Operation]) -> Result<()> {
     if operations.len() > TRANSACTION_OPERATIONS_MAX {
         return Err(Error::invalid(format!(
             "the transaction has {} operations, the limit is {TRANSACTION_OPERATIONS_MAX}",
@@ -678,8 +649,7 @@ fn validate_transaction(operations: &[Operation], shapes: &Shapes) -> Result<()>
 
         bytes += key.as_str().len();
         if let Operation::Put { value, .. } = operation {
-            let encoded = Encoded::with_shape(value, shapes.packed(key))
-                .map_err(|error| error.with_detail("index", index))?;
+            let encoded = Encoded::new(value).map_err(|error| error.with_detail("index", index))?;
             bytes += encoded.len();
         }
     }

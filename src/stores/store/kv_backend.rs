@@ -234,7 +234,7 @@ fn parse_if_lossless(json_bytes: &[u8]) -> Result<Option<Value>> {
 /// Fails if the entry has a different format. This can happen if other programs share the store.
 fn entry_to_record(entry: &Entry) -> Result<Record> {
     let bytes_field = entry.value.as_table().and_then(|table| table.get(BYTES_FIELD));
-    let Some(Value::String(bytes)) = bytes_field else {
+    let Some(Value::String(bytes) | Value::Bytes(bytes)) = bytes_field else {
         return Err(Error::internal(format!(
             "the value of {:?} is not an entry of the KV API: another program writes to the same \
              store; delete the key, or let that program use another store",
@@ -271,7 +271,7 @@ fn entry_to_row(key_prefix: &str, entry: &Entry) -> Row {
 /// metadata.
 fn metadata(entry: &Entry) -> Option<Bytes> {
     let table = entry.value.as_table()?;
-    if let Some(Value::String(text)) = table.get(METADATA_TEXT_FIELD) {
+    if let Some(Value::String(text) | Value::Bytes(text)) = table.get(METADATA_TEXT_FIELD) {
         return Some(text.clone());
     }
     let metadata = table.get(METADATA_FIELD)?;

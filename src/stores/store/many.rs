@@ -6,13 +6,13 @@ use futures_util::future::join_all;
 
 use super::StoreHandle;
 use crate::core::types::entry::{
-    Entry, Key, ListQuery, Operation, OperationResult, PutOptions, Read, Shapes, Ttl,
+    Entry, Key, ListQuery, Operation, OperationResult, PutOptions, Ttl,
 };
 use crate::core::types::error::{Error, Outcome, Result};
 use crate::core::types::limits::{
     PAGE_ITEMS_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, limit,
 };
-use crate::core::types::value::{Encoded, Shape, Value};
+use crate::core::types::value::{Encoded, Value};
 
 /// The entries with a prefix, returned by [`StoreHandle::items`].
 #[derive(Debug)]
@@ -41,11 +41,7 @@ impl Items {
 }
 
 /// Writes of different keys, which fit into one transaction unless there is only one.
-#[derive(Default)]
-struct Batch {
-    operations: Vec<Operation>,
-    shapes: Shapes,
-}
+type Batch = Vec<Operation>;
 
 impl StoreHandle {
     /// Returns the entries whose keys start with `prefix`, in order. It reads a page at a time.
@@ -62,20 +58,14 @@ impl StoreHandle {
     /// # Errors
     /// As [`entry`](Self::entry).
     pub async fn get_many(&self, keys: &[impl AsRef<str>]) -> Result<Vec<Option<Entry>>> {
-        Ok(self.read_many(keys).await?.into_iter().map(|read| read.found).collect())
-    }
-
-    /// Like [`get_many`](Self::get_many), with the shapes that other languages need.
-    #[doc(hidden)]
-    pub async fn read_many(&self, keys: &[impl AsRef<str>]) -> Result<Vec<Read<Option<Entry>>>> {
-        let mut reads = Vec::with_capacity(keys.len());
+        let mut entries = Vec::with_capacity(keys.len());
         for batch in keys.chunks(limit!(TRANSACTION_OPERATIONS_MAX)) {
-            let calls = Vec::from_iter(batch.iter().map(|key| self.read(key.as_ref())));
-            for read in join_all(calls).await {
-                reads.push(read?);
+            let calls = Vec::from_iter(batch.iter().map(|key| self.entry(key.as_ref())));
+            for entry in join_all(calls).await {
+                entries.push(entry?);
             }
         }
-        Ok(reads)
+        Ok(entries)
     }
 
     /// Writes any number of values, in batches. **Only a batch is atomic**, and only in a store with transactions.
@@ -89,10 +79,9 @@ impl StoreHandle {
         items: impl IntoIterator<Item = (K, V)>,
         ttl: Option<Ttl>,
     ) -> Result<()> {
-        let items =
-            Vec::from_iter(items.into_iter().map(|(key, value)| {
-                (key.as_ref().to_owned(), Some((value.into(), Shape::Implied)))
-            }));
+        let items = Vec::from_iter(
+            items.into_iter().map(|(key, value)| (key.as_ref().to_owned(), Some(value.into()))),
+        );
         self.write_many(items, ttl).await.map(drop)
     }
 
@@ -109,19 +98,19 @@ impl StoreHandle {
     #[doc(hidden)]
     pub async fn write_many(
         &self,
-        items: Vec<(String, Option<(Value, Shape)>)>,
+        items: Vec<(String, Option<Value>)>,
         ttl: Option<Ttl>,
     ) -> Result<usize> {
         let batches = self.batches(items, ttl).map_err(|error| error.or_outcome(Outcome::None))?;
         let (mut written, mut deleted) = (0, 0);
-        for Batch { operations, shapes } in batches {
+        for operations in batches {
             let results = if operations.len() > 1 && self.unchecked().info().transact {
                 let count = |results: Vec<_>| {
                     results.into_iter().filter(|it| *it == OperationResult::Deleted(true)).count()
                 };
-                vec![self.transact_shaped(&operations, &shapes).await.map(count)]
+                vec![self.transact(&operations).await.map(count)]
             } else {
-                let calls = Vec::from_iter(operations.iter().map(|it| self.write_one(it, &shapes)));
+                let calls = Vec::from_iter(operations.iter().map(|it| self.write_one(it)));
                 join_all(calls).await
             };
             let is_untouched = written == 0
@@ -139,29 +128,22 @@ impl StoreHandle {
     }
 
     /// Checks all items, and divides them.
-    fn batches(
-        &self,
-        items: Vec<(String, Option<(Value, Shape)>)>,
-        ttl: Option<Ttl>,
-    ) -> Result<Vec<Batch>> {
+    fn batches(&self, items: Vec<(String, Option<Value>)>, ttl: Option<Ttl>) -> Result<Vec<Batch>> {
         self.check_released()?;
         let (mut batches, mut keys, mut batch_bytes) = (Vec::new(), BTreeSet::new(), 0);
         for (index, (key, value)) in (1_usize..).zip(items) {
             let at_item = |error: Error| error.with_detail("index", index);
             let (mut bytes, key) = (key.len(), Key::new(&key).map_err(at_item)?);
-            let (operation, shape) = match value {
-                Some((value, shape)) => {
-                    bytes += Encoded::with_shape(&value, &shape).map_err(at_item)?.len();
-                    (
-                        Operation::Put {
-                            key,
-                            value,
-                            options: PutOptions { ttl, ..PutOptions::default() },
-                        },
-                        shape,
-                    )
+            let operation = match value {
+                Some(value) => {
+                    bytes += Encoded::new(&value).map_err(at_item)?.len();
+                    Operation::Put {
+                        key,
+                        value,
+                        options: PutOptions { ttl, ..PutOptions::default() },
+                    }
                 }
-                None => (Operation::Delete { key, if_version: None }, Shape::Implied),
+                None => Operation::Delete { key, if_version: None },
             };
             self.check_operation_permissions(&operation).map_err(at_item)?;
             let is_full = keys.len() == limit!(TRANSACTION_OPERATIONS_MAX)
@@ -172,20 +154,17 @@ impl StoreHandle {
             }
             keys.insert(operation.key().clone());
             batch_bytes += bytes;
-            let batch = batches.last_mut().expect("the first item begins a batch");
-            batch.shapes.insert(operation.key(), shape);
-            batch.operations.push(operation);
+            batches.last_mut().expect("the first item begins a batch").push(operation);
         }
         Ok(batches)
     }
 
     /// Returns the number of deleted entries.
-    async fn write_one(&self, operation: &Operation, shapes: &Shapes) -> Result<usize> {
+    async fn write_one(&self, operation: &Operation) -> Result<usize> {
         match operation {
-            Operation::Put { key, value, options } => self
-                .put_shaped(key.as_str(), value.clone(), shapes.get(key), *options)
-                .await
-                .map(|_| 0),
+            Operation::Put { key, value, options } => {
+                self.put(key.as_str(), value.clone(), *options).await.map(|_| 0)
+            }
             _ => self.delete(operation.key().as_str(), None).await.map(usize::from),
         }
     }

@@ -35,13 +35,13 @@ use crate::core::kv::{
 use crate::core::policy::Rights;
 use crate::core::types::clock::{Clock, UnixMillis};
 use crate::core::types::entry::{
-    Change, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes,
+    Change, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, ReadPurpose,
     Version,
 };
 use crate::core::types::error::{Error, Result};
 use crate::core::types::keyspace::Keyspace;
 use crate::core::types::limits::{MEMORY_ENTRIES_DEFAULT, RAFT_LAG_TOLERANCE_MS};
-use crate::core::types::value::{Shape, Value};
+use crate::core::types::value::Value;
 
 /// Options of a [`MemoryStore`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,7 +102,7 @@ impl Feed {
     fn read_ahead(&mut self, machine: &StateMachine) -> bool {
         let position = Some(self.cursor.last_scanned_version());
         let change = self.cursor.next(machine).transpose();
-        change.map(|change| self.backlog.push(position, change, self.cursor.shapes())).is_some()
+        change.map(|change| self.backlog.push(position, change)).is_some()
     }
 }
 
@@ -312,22 +312,13 @@ impl Store for MemoryStore {
         true
     }
 
-    async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
-        let unpacked = {
-            let machine = self.read_lock()?;
-            let now = self.clock.now();
-            machine.unpack(KeyRef::new(&self.keyspace, key), now)
-        };
-        Ok(unpacked.map(|it| to_entry(key.clone(), it).0).in_wall_time(|| self.lag_ms()))
-    }
-
-    async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
+    async fn read(&self, key: &Key, _: ReadPurpose) -> Result<Read<Option<Entry>>> {
         let (unpacked, position) = {
             let machine = self.read_lock()?;
             let now = self.clock.now();
             (machine.unpack(KeyRef::new(&self.keyspace, key), now), machine.position())
         };
-        let read = Read::of_entry(unpacked.map(|it| to_entry(key.clone(), it)), Some(position));
+        let read = Read::new(unpacked.map(|it| to_entry(key.clone(), it)), Some(position));
         Ok(read.in_wall_time(|| self.lag_ms()))
     }
 
@@ -338,17 +329,7 @@ impl Store for MemoryStore {
     }
 
     async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
-        self.put_shaped(key, value, &Shape::Implied, options).await
-    }
-
-    async fn put_shaped(
-        &self,
-        key: Key,
-        value: Value,
-        shape: &Shape,
-        options: PutOptions,
-    ) -> Result<Entry> {
-        let write = to_put_write(&self.keyspace, &key, &value, shape, options)?;
+        let write = to_put_write(&self.keyspace, &key, &value, options)?;
         let reply = self.execute(Action::Write { write, make_room: false })?;
         entry_from_put_reply(key, value, reply)
     }
@@ -356,10 +337,6 @@ impl Store for MemoryStore {
     async fn delete(&self, key: &Key, if_version: Option<Version>) -> Result<bool> {
         let write = Write::Delete { key: QualifiedKey::new(&self.keyspace, key), if_version };
         was_deleted(self.execute(Action::Write { write, make_room: false })?)
-    }
-
-    async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
-        Ok(self.read_page(query, rights).await?.found)
     }
 
     async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
@@ -370,10 +347,6 @@ impl Store for MemoryStore {
         };
         let page = list_readable(machine, &self.keyspace, query, now, rights).await?;
         Ok(page.in_wall_time(|| self.lag_ms()))
-    }
-
-    async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
-        self.transact_shaped(None, operations, &Shapes::default()).await
     }
 
     async fn watch(&self, query: &WatchQuery, rights: &Rights) -> Result<Watch> {
@@ -395,21 +368,12 @@ impl Store for MemoryStore {
         opened_session(self.execute(Action::OpenSession)?)
     }
 
-    async fn transact_once(
-        &self,
-        stamp: SessionStamp,
-        operations: &[Operation],
-    ) -> Result<Vec<OperationResult>> {
-        self.transact_shaped(Some(stamp), operations, &Shapes::default()).await
-    }
-
-    async fn transact_shaped(
+    async fn transact(
         &self,
         stamp: Option<SessionStamp>,
         operations: &[Operation],
-        shapes: &Shapes,
     ) -> Result<Vec<OperationResult>> {
-        let action = to_transaction(&self.keyspace, operations, shapes)?;
+        let action = to_transaction(&self.keyspace, operations)?;
         let (action, reply) = self.apply_unless_full(Command { session: stamp, action })?;
         repeatable_transaction_results(&action, reply)
     }
@@ -437,9 +401,8 @@ impl MemoryChangeSource {
             feed.read_ahead(&machine);
         }
         let Feed { cursor, backlog } = &mut *feed;
-        let next = backlog
-            .pop()
-            .or_else(|| Some(backlog.deliver(cursor.next(&machine).transpose()?, cursor.shapes())));
+        let next =
+            backlog.pop().or_else(|| Some(backlog.deliver(cursor.next(&machine).transpose()?)));
         // No write can come in between, because the state machine is locked.
         if next.is_none()
             && let Poll::Ready(Err(closed)) = cursor.poll_changed(Some(waker))
@@ -460,10 +423,6 @@ impl ChangeSource for MemoryChangeSource {
     fn position(&self) -> Option<Version> {
         let feed = lock(&self.feed);
         feed.backlog.position(Some(feed.cursor.last_scanned_version()))
-    }
-
-    fn shapes(&self) -> Shapes {
-        lock(&self.feed).backlog.shapes.clone()
     }
 
     fn share_memory(&mut self, room: Arc<AtomicIsize>) {

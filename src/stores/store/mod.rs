@@ -17,7 +17,7 @@
 //! implementation follows these rules:
 //! 1. An expired entry counts as absent in every operation and condition.
 //! 2. A successful write replaces value, version and deadline.
-//! 3. A page is sorted by the bytes of the keys. `list` and `watch` skip keys that the caller may
+//! 3. A page is sorted by the bytes of the keys. `read_page` and `watch` skip keys that the caller may
 //!    not read, before they count or decode anything.
 //! 4. If the future of a write is dropped, the write happens completely or not at all.
 //! 5. The error of a write has the outcome `unknown` if the write may have happened. The handle
@@ -65,10 +65,10 @@ use crate::core::kv::{SessionId, SessionStamp};
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{
-    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Version,
+    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, ReadPurpose, Version,
 };
 use crate::core::types::error::{Error, Result};
-use crate::core::types::value::{Shape, Value};
+use crate::core::types::value::Value;
 
 pub use clock::{RawWallClock, SystemClock, WallClock};
 #[cfg(feature = "node")]
@@ -116,12 +116,12 @@ pub trait Store: Send + Sync {
     /// Returns the kind of the store and the operations that it supports.
     fn info(&self) -> Info;
 
-    /// Returns the entry of a key, or None if the key is absent or expired.
-    async fn entry(&self, key: &Key) -> Result<Option<Entry>>;
+    /// Returns the entry of a key, or None if the key is absent or expired, and the position of the read.
+    async fn read(&self, key: &Key, purpose: ReadPurpose) -> Result<Read<Option<Entry>>>;
 
     /// Returns true if the key is present.
     async fn has(&self, key: &Key) -> Result<bool> {
-        Ok(self.entry(key).await?.is_some())
+        Ok(self.read(key, ReadPurpose::Get).await?.found.is_some())
     }
 
     /// Writes an entry and returns it.
@@ -137,16 +137,23 @@ pub trait Store: Send + Sync {
     /// With `if_version`: `NOT_FOUND` if the key is absent, `CONFLICT` if it has another version.
     async fn delete(&self, key: &Key, if_version: Option<Version>) -> Result<bool>;
 
-    /// Returns one page of the entries that the caller may read, sorted by key.
-    async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page>;
+    /// Returns one page of the entries that the caller may read, sorted by key, and the position of the read.
+    async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>>;
 
     /// Executes all operations in one atomic step, or none of them.
     ///
+    /// If the store has executed a transaction with this `stamp`, it returns the earlier result instead.
+    ///
     /// # Errors
-    /// The error of the first operation that fails, with its 1-based position in `details.index`;
-    /// `INVALID` if the store has no transactions.
-    async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
-        let _ = operations;
+    /// - The error of the first operation that fails, with its 1-based position in `details.index`.
+    /// - `INVALID` if the store has no transactions, or gets a stamp and has no sessions.
+    /// - `UNAVAILABLE` with `details.reason = "forgotten"` if it no longer knows whether it has seen the stamp.
+    async fn transact(
+        &self,
+        stamp: Option<SessionStamp>,
+        operations: &[Operation],
+    ) -> Result<Vec<OperationResult>> {
+        let _ = (stamp, operations);
         Err(unsupported(self.info().backend, "transactions"))
     }
 
@@ -175,80 +182,12 @@ pub trait Store: Send + Sync {
         Err(Error::invalid("this kind of store cannot resolve writes; read the key instead"))
     }
 
-    /// Opens a client session for [`Store::transact_once`].
+    /// Opens a client session for the stamps of [`Store::transact`].
     ///
     /// # Errors
     /// `INVALID` if the store has no sessions.
     async fn open_session(&self) -> Result<SessionId> {
         Err(unsupported(self.info().backend, "sessions"))
-    }
-
-    /// Executes a transaction, unless the store has executed one with this stamp. In that case,
-    /// returns the earlier result.
-    ///
-    /// # Errors
-    /// Those of [`Store::transact`] and [`Store::open_session`]. `UNAVAILABLE` with
-    /// `details.reason = "forgotten"` if the store no longer knows whether it has seen the stamp.
-    async fn transact_once(
-        &self,
-        stamp: SessionStamp,
-        operations: &[Operation],
-    ) -> Result<Vec<OperationResult>> {
-        let _ = (stamp, operations);
-        Err(unsupported(self.info().backend, "sessions"))
-    }
-
-    /// Returns the entry of a key like [`Store::entry`], with its shape and the position of the read.
-    async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
-        self.entry(key).await.map(Read::new)
-    }
-
-    /// Works like [`Store::read`], but fails if writing the value back would change what is stored.
-    #[doc(hidden)]
-    async fn read_for_update(&self, key: &Key) -> Result<Read<Option<Entry>>> {
-        self.read(key).await
-    }
-
-    /// Returns one page like [`Store::list`], with its shapes and the position of the read.
-    async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
-        self.list(query, rights).await.map(Read::new)
-    }
-
-    /// Writes an entry like [`Store::put`], and keeps the shape of its value.
-    ///
-    /// # Errors
-    /// Those of [`Store::put`]. `INVALID` if the store cannot keep the shape.
-    async fn put_shaped(
-        &self,
-        key: Key,
-        value: Value,
-        shape: &Shape,
-        options: PutOptions,
-    ) -> Result<Entry> {
-        if shape.checked(&value)? != Shape::Implied {
-            return Err(no_shapes_error(self.info().backend));
-        }
-        self.put(key, value, options).await
-    }
-
-    /// Executes a transaction and keeps the shapes of its values: like [`Store::transact_once`] with
-    /// a stamp, otherwise like [`Store::transact`].
-    ///
-    /// # Errors
-    /// Those of these methods. `INVALID` if the store cannot keep the shapes.
-    async fn transact_shaped(
-        &self,
-        stamp: Option<SessionStamp>,
-        operations: &[Operation],
-        shapes: &Shapes,
-    ) -> Result<Vec<OperationResult>> {
-        if !shapes.is_empty() {
-            return Err(no_shapes_error(self.info().backend));
-        }
-        match stamp {
-            Some(stamp) => self.transact_once(stamp, operations).await,
-            None => self.transact(operations).await,
-        }
     }
 
     /// Returns true if [`Store::put`] takes an increment, and returns the entry with the sum.
@@ -302,11 +241,4 @@ pub trait Store: Send + Sync {
 /// Returns the error for a feature that a kind of store does not have.
 fn unsupported(backend: Backend, feature: &str) -> Error {
     Error::invalid(format!("store.{backend} has no {feature}"))
-}
-
-/// Reason in the error of a store that keeps no shapes.
-const NO_SHAPES: &str = "no_shapes";
-
-fn no_shapes_error(backend: Backend) -> Error {
-    unsupported(backend, "nulls, empty lists or marked bytes").with_detail("reason", NO_SHAPES)
 }

@@ -6,26 +6,25 @@ use crate::core::types::entry::{Entry, ListQuery, Page, Read, Version};
 #[cfg(feature = "node")]
 use crate::core::types::error::Result;
 use crate::core::types::footprint::PageRoom;
-use crate::core::types::value::Shape;
 
 /// Creates one page of a key listing. The last key becomes the cursor for fetching the next page.
 pub(super) fn page_from(
     query: &ListQuery,
-    mut entries: impl ExactSizeIterator<Item = (Entry, Shape)>,
+    mut entries: impl ExactSizeIterator<Item = Entry>,
     has_more: bool,
     position: Option<Version>,
 ) -> Read<Page> {
-    let page = Page { items: Vec::with_capacity(entries.len()), cursor: String::new(), has_more };
-    let mut read = Read { position, ..Read::new(page) };
+    let mut page =
+        Page { items: Vec::with_capacity(entries.len()), cursor: String::new(), has_more };
     let mut room = PageRoom::of(query);
     while !room.is_used_up()
-        && let Some(item) = entries.next()
+        && let Some(entry) = entries.next()
     {
-        room.take(&item);
-        read.push(item.0, item.1);
+        room.take(&entry);
+        page.push(entry);
     }
-    read.found.has_more |= entries.len() > 0;
-    read
+    page.has_more |= entries.len() > 0;
+    Read::new(page, position)
 }
 
 /// Lists one page from a remote node, omitting the entries that the caller may not read.
@@ -51,14 +50,12 @@ pub(super) async fn list_remotely<P: Future<Output = Result<Read<Page>>>>(
     let mut readable = Vec::new();
     let mut first_position = None;
     while readable.len() <= limit {
-        let Read { found: page, position, shapes } = fetch_page(query.clone()).await?;
+        let Read { found: page, position } = fetch_page(query.clone()).await?;
         first_position.get_or_insert(position);
         let is_last_page = !page.has_more || page.items.is_empty();
         for entry in page.items.into_iter().filter(|entry| rights.may_read(entry.key.as_str())) {
-            let shape = shapes.packed(&entry.key).clone();
-            let item = (entry, shape);
-            room.take(&item);
-            readable.push(item);
+            room.take(&entry);
+            readable.push(entry);
             if room.is_used_up() {
                 limit = limit.min(readable.len());
             }

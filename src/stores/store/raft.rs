@@ -35,11 +35,11 @@ use crate::core::raft::Failure;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{
     Change, Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read,
-    Shapes, Version,
+    ReadPurpose, Version,
 };
 use crate::core::types::error::{Cause, Error, Outcome, Result};
 use crate::core::types::keyspace::Keyspace;
-use crate::core::types::value::{Shape, Value};
+use crate::core::types::value::Value;
 use crate::network::client::{Client, ClientWatch, RemoteMoment, RemotePages, ScannedPage};
 use crate::network::cluster::{ClusterAccess, ClusterSession};
 use crate::network::node::{GaugeGuard, Health, NodeHandle, PublishedState};
@@ -201,11 +201,7 @@ impl Store for RaftStore {
         true
     }
 
-    async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
-        Ok(self.read(key).await?.found)
-    }
-
-    async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
+    async fn read(&self, key: &Key, _: ReadPurpose) -> Result<Read<Option<Entry>>> {
         let access = self.session.access();
         let (record, position) =
             access.record_with_position(self.qualified_key(key), TIMEOUT).await?;
@@ -217,17 +213,7 @@ impl Store for RaftStore {
     }
 
     async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
-        self.put_shaped(key, value, &Shape::Implied, options).await
-    }
-
-    async fn put_shaped(
-        &self,
-        key: Key,
-        value: Value,
-        shape: &Shape,
-        options: PutOptions,
-    ) -> Result<Entry> {
-        let write = to_put_write(&self.keyspace, &key, &value, shape, options)?;
+        let write = to_put_write(&self.keyspace, &key, &value, options)?;
         let reply = self.execute(&Action::Write { write, make_room: false }).await?;
         entry_from_put_reply(key, value, reply)
     }
@@ -235,10 +221,6 @@ impl Store for RaftStore {
     async fn delete(&self, key: &Key, if_version: Option<Version>) -> Result<bool> {
         let write = Write::Delete { key: self.qualified_key(key), if_version };
         was_deleted(self.execute(&Action::Write { write, make_room: false }).await?)
-    }
-
-    async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
-        Ok(self.read_page(query, rights).await?.found)
     }
 
     async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
@@ -281,10 +263,6 @@ impl Store for RaftStore {
         }))
     }
 
-    async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
-        self.transact_shaped(None, operations, &Shapes::default()).await
-    }
-
     async fn watch(&self, query: &WatchQuery, rights: &Rights) -> Result<Watch> {
         Ok(Watch::new(ReadAhead::start(self.changes(query, rights).await?, query.after)))
     }
@@ -317,21 +295,12 @@ impl Store for RaftStore {
         opened_session(response.await.answer.map_err(to_error)?.reply)
     }
 
-    async fn transact_once(
-        &self,
-        stamp: SessionStamp,
-        operations: &[Operation],
-    ) -> Result<Vec<OperationResult>> {
-        self.transact_shaped(Some(stamp), operations, &Shapes::default()).await
-    }
-
-    async fn transact_shaped(
+    async fn transact(
         &self,
         stamp: Option<SessionStamp>,
         operations: &[Operation],
-        shapes: &Shapes,
     ) -> Result<Vec<OperationResult>> {
-        let action = to_transaction(&self.keyspace, operations, shapes)?;
+        let action = to_transaction(&self.keyspace, operations)?;
         if stamp.is_none() {
             return transaction_results(action.writes(), self.execute(&action).await?);
         }
@@ -477,10 +446,6 @@ impl ChangeSource for LocalChangeSource {
     fn obstacle(&self) -> Option<String> {
         self.health.borrow().problem().map(str::to_owned)
     }
-
-    fn shapes(&self) -> Shapes {
-        self.cursor.shapes()
-    }
 }
 
 /// Receives key changes from a remote node, on behalf of one watcher.
@@ -513,10 +478,6 @@ impl ChangeSource for RemoteChangeSource {
     fn obstacle(&self) -> Option<String> {
         self.watch.obstacle()
     }
-
-    fn shapes(&self) -> Shapes {
-        self.filter.shapes()
-    }
 }
 
 /// Scan of a remote node, which does not know the caller's rights.
@@ -531,24 +492,20 @@ impl Scan for RemoteScan {
         let Some(ScannedPage { page, position, lag_ms }) = self.pages.next().await? else {
             return Ok(None);
         };
-        let mut read = Read::new(Page::default());
-        for (key, record) in page.items.iter().filter(|(key, _)| self.rights.may_read(key.key())) {
-            let (entry, shape) = record_to_entry(key.to_key(), record);
-            read.push(entry, shape);
-        }
-        let Read { found, shapes, .. } = read.in_wall_time(|| lag_ms);
-        Ok(Some(Read { found: found.items, position, shapes }))
+        let readable = page.items.iter().filter(|(key, _)| self.rights.may_read(key.key()));
+        let entries = readable.map(|(key, record)| record_to_entry(key.to_key(), record));
+        Ok(Some(Read::new(Vec::from_iter(entries), position).in_wall_time(|| lag_ms)))
     }
 }
 
-fn record_to_entry(key: Key, record: &Record) -> (Entry, Shape) {
+fn record_to_entry(key: Key, record: &Record) -> Entry {
     let (value, version) = (record.value.decode(), record.version);
-    (Entry { key, value, version, expires_at: record.deadline }, record.value.packed_shape())
+    Entry { key, value, version, expires_at: record.deadline }
 }
 
 fn to_read(key: &Key, record: Option<&Record>, position: Option<Version>) -> Read<Option<Entry>> {
     let entry = record.map(|record| record_to_entry(key.clone(), record));
-    Read::of_entry(entry, position)
+    Read::new(entry, position)
 }
 
 fn to_page(query: &ListQuery, page: &MachinePage, position: Option<Version>) -> Read<Page> {

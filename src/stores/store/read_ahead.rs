@@ -14,15 +14,13 @@ use tokio::task::JoinHandle;
 
 use super::backlog::{Backlog, is_used_up};
 use super::watch::{ChangeSource, NextChange};
-use crate::core::types::entry::{Shapes, Version};
+use crate::core::types::entry::Version;
 
 /// Time before the task steps in. It keeps the task asleep beside a busy reader.
 const PAUSE: Duration = Duration::from_millis(5);
 
 pub(crate) struct ReadAhead {
     shared: Arc<Shared>,
-    /// Shapes of the last change that the reader has got.
-    shapes: Shapes,
     task: JoinHandle<()>,
 }
 
@@ -52,7 +50,7 @@ impl ReadAhead {
             released: Notify::new(),
             room: OnceLock::new(),
         });
-        Self { task: tokio::spawn(Arc::clone(&shared).run()), shared, shapes: Shapes::default() }
+        Self { task: tokio::spawn(Arc::clone(&shared).run()), shared }
     }
 }
 
@@ -90,7 +88,7 @@ async fn fill(mut feed: OwnedMutexGuard<Feed>) {
     while backlog.has_room() {
         let position = source.position();
         let change = source.next().await;
-        backlog.push(position, change, source.shapes());
+        backlog.push(position, change);
     }
     std::future::pending().await
 }
@@ -104,15 +102,13 @@ impl ChangeSource for ReadAhead {
                 let position = source.position();
                 let polled = source.next().as_mut().poll(&mut Context::from_waker(Waker::noop()));
                 if let Poll::Ready(change) = polled {
-                    backlog.push(position, change, source.shapes());
+                    backlog.push(position, change);
                 }
             }
-            let change = match backlog.pop() {
+            match backlog.pop() {
                 Some(change) => change,
-                None => backlog.deliver(source.next().await, source.shapes()),
-            };
-            self.shapes = std::mem::take(&mut backlog.shapes);
-            change
+                None => backlog.deliver(source.next().await),
+            }
         })
     }
 
@@ -126,10 +122,6 @@ impl ChangeSource for ReadAhead {
 
     fn obstacle(&self) -> Option<String> {
         self.shared.take_turn().0.as_ref()?.source.obstacle()
-    }
-
-    fn shapes(&self) -> Shapes {
-        self.shapes.clone()
     }
 
     fn share_memory(&mut self, room: Arc<AtomicIsize>) {

@@ -49,7 +49,7 @@ impl SavedStore {
                 let (log_time, lag_ms) = LeaderClock::resume(machine, now);
                 let unpacked = machine.unpack(KeyRef::new(keyspace, key), log_time);
                 let entry = unpacked.map(|it| to_entry(key.clone(), it));
-                Ok(Read::of_entry(entry, Some(machine.position())).in_wall_time(|| lag_ms))
+                Ok(Read::new(entry, Some(machine.position())).in_wall_time(|| lag_ms))
             }
             Self::Crdt(replica, keyspace) => {
                 let qualified_key = QualifiedKey::new(keyspace, key);
@@ -57,7 +57,7 @@ impl SavedStore {
                 let live_value =
                     replica.visible_value(&qualified_key, now).map_err(rejection_error)?;
                 let entry = live_value.map(|value| replica_value_to_entry(key.clone(), &value));
-                Ok(Read::of_entry(entry, None))
+                Ok(Read::new(entry, None))
             }
         }
     }

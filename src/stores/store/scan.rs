@@ -46,8 +46,8 @@ impl Scan for MachineScan {
         let Some(query) = &self.query else { return Ok(None) };
         let machine = self.machine.clone();
         let read = list_readable(machine, &self.keyspace, query, self.now, &self.rights).await?;
-        let Read { found: page, position, shapes } = read.in_wall_time(|| self.lag_ms);
+        let Read { found: page, position } = read.in_wall_time(|| self.lag_ms);
         self.query = page.has_more.then(|| query.clone().after(page.cursor));
-        Ok(Some(Read { found: page.items, position, shapes }))
+        Ok(Some(Read { found: page.items, position }))
     }
 }

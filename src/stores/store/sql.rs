@@ -17,17 +17,17 @@ use super::{Backend, Consistency, Info, Store, unsupported};
 #[cfg(feature = "node")]
 use crate::adapters::sql::moment::Moment;
 use crate::adapters::sql::{
-    Database, Identifier, Purpose, SqlClock, Table, TableNames, TableOptions, Transaction, Versions,
+    Database, Identifier, SqlClock, Table, TableNames, TableOptions, Transaction, Versions,
 };
 use crate::core::kv::SessionStamp;
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{
-    Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes,
-    Version,
+    Condition, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read,
+    ReadPurpose, Version,
 };
 use crate::core::types::error::{Error, ErrorKind, Result};
-use crate::core::types::value::{Encoded, Shape, Value};
+use crate::core::types::value::{Encoded, Value};
 
 /// Options of an [`SqlStore`].
 #[derive(Clone, Debug)]
@@ -203,13 +203,6 @@ impl SqlStore {
         self.database.open_table_with(&self.options, self.versions.as_ref()).await
     }
 
-    async fn read_for(&self, purpose: Purpose, key: &Key) -> Result<Read<Option<Entry>>> {
-        match self.existing_table().await? {
-            Some(table) => Ok(Read::of_entry(table.shaped_entry(key, purpose).await?, None)),
-            None => Ok(Read::default()),
-        }
-    }
-
     /// Returns the table, and opens it at first use. Concurrent callers share one attempt.
     async fn get_or_open_table(&self, if_missing: IfMissing) -> Result<Option<&Table>> {
         if let Some(table) = self.table.get() {
@@ -287,16 +280,11 @@ impl Store for SqlStore {
         }
     }
 
-    async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
-        Ok(self.read(key).await?.found)
-    }
-
-    async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
-        self.read_for(Purpose::Read, key).await
-    }
-
-    async fn read_for_update(&self, key: &Key) -> Result<Read<Option<Entry>>> {
-        self.read_for(Purpose::Update, key).await
+    async fn read(&self, key: &Key, purpose: ReadPurpose) -> Result<Read<Option<Entry>>> {
+        match self.existing_table().await? {
+            Some(table) => Ok(Read::new(table.entry(key, purpose).await?, None)),
+            None => Ok(Read::default()),
+        }
     }
 
     async fn has(&self, key: &Key) -> Result<bool> {
@@ -307,32 +295,22 @@ impl Store for SqlStore {
     }
 
     async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
-        self.put_shaped(key, value, &Shape::Implied, options).await
-    }
-
-    async fn put_shaped(
-        &self,
-        key: Key,
-        value: Value,
-        shape: &Shape,
-        options: PutOptions,
-    ) -> Result<Entry> {
         if options.condition != Condition::None && self.versions.is_none() {
             return Err(unsupported(Backend::Sql, "conditional writes"));
         }
-        if *shape != Shape::Implied {
+        if value.has_shape() {
             // The shape counts towards the limit for values, as in the other stores.
-            Encoded::with_shape(&value, shape)?;
+            Encoded::new(&value)?;
         }
         let table = self.table_for_write().await?;
         if self.versions.is_some() {
-            let put = Transaction::single(Operation::Put { key, value, options }, shape);
+            let put = Transaction::single(Operation::Put { key, value, options });
             let Some(OperationResult::Put(entry)) = table.transact(put).await?.pop() else {
                 unreachable!("a put returns its entry")
             };
             return Ok(entry);
         }
-        let expires_at = table.upsert_shaped(&key, &value, shape, options.ttl).await?;
+        let expires_at = table.upsert(&key, &value, options.ttl).await?;
         Ok(Entry { key, value, version: Version::Unversioned, expires_at })
     }
 
@@ -343,7 +321,7 @@ impl Store for SqlStore {
         match self.existing_table().await? {
             Some(table) if self.versions.is_some() => {
                 let delete = Operation::Delete { key: key.clone(), if_version };
-                let results = table.transact(Transaction::single(delete, &Shape::Implied)).await?;
+                let results = table.transact(Transaction::single(delete)).await?;
                 Ok(results == [OperationResult::Deleted(true)])
             }
             Some(table) => table.delete(key).await,
@@ -352,15 +330,10 @@ impl Store for SqlStore {
         }
     }
 
-    async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
-        self.transact_shaped(None, operations, &Shapes::default()).await
-    }
-
-    async fn transact_shaped(
+    async fn transact(
         &self,
         stamp: Option<SessionStamp>,
         operations: &[Operation],
-        shapes: &Shapes,
     ) -> Result<Vec<OperationResult>> {
         if stamp.is_some() {
             return Err(unsupported(Backend::Sql, "sessions"));
@@ -368,11 +341,7 @@ impl Store for SqlStore {
         if self.versions.is_none() {
             return Err(unsupported(Backend::Sql, "transactions"));
         }
-        self.table_for_write().await?.transact(Transaction::new(operations, shapes)).await
-    }
-
-    async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
-        Ok(self.read_page(query, rights).await?.found)
+        self.table_for_write().await?.transact(Transaction::new(operations)).await
     }
 
     async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {

@@ -10,23 +10,21 @@ use crate::core::kv::{
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{
-    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes,
+    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read,
 };
 use crate::core::types::error::{Cause, Error, Outcome, Result};
 use crate::core::types::keyspace::Keyspace;
-use crate::core::types::value::{Encoded, Shape, Value};
+use crate::core::types::value::{Encoded, Value};
 
 /// Maximum number of entries that a listing scans on the calling thread, which takes about a
 /// millisecond. A longer scan would delay other tasks, so it gets a thread of its own.
 const QUICK_SCAN_ENTRIES_MAX: usize = 1_000;
 
 /// Converts an operation of a transaction to a write that the state machine can execute.
-fn to_write(keyspace: &Keyspace, operation: &Operation, shapes: &Shapes) -> Result<Write> {
+fn to_write(keyspace: &Keyspace, operation: &Operation) -> Result<Write> {
     let key = QualifiedKey::new(keyspace, operation.key());
     Ok(match operation {
-        Operation::Put { key, value, options } => {
-            to_put_write(keyspace, key, value, shapes.packed(key), *options)?
-        }
+        Operation::Put { key, value, options } => to_put_write(keyspace, key, value, *options)?,
         Operation::Delete { if_version, .. } => Write::Delete { key, if_version: *if_version },
         Operation::Check { condition, .. } => Write::Check { key, condition: *condition },
     })
@@ -37,23 +35,18 @@ pub(super) fn to_put_write(
     keyspace: &Keyspace,
     key: &Key,
     value: &Value,
-    shape: &Shape,
     options: PutOptions,
 ) -> Result<Write> {
     let key = QualifiedKey::new(keyspace, key);
-    let value = Encoded::with_shape(value, shape)?;
+    let value = Encoded::new(value)?;
     Ok(Write::Put { key, value, ttl: options.ttl, condition: options.condition })
 }
 
 /// Converts a caller's transaction to an `Action::Transact`, which the state machine can execute.
 ///
 /// Fails if a value cannot be encoded.
-pub(super) fn to_transaction(
-    keyspace: &Keyspace,
-    operations: &[Operation],
-    shapes: &Shapes,
-) -> Result<Action> {
-    let writes = operations.iter().map(|operation| to_write(keyspace, operation, shapes));
+pub(super) fn to_transaction(keyspace: &Keyspace, operations: &[Operation]) -> Result<Action> {
+    let writes = operations.iter().map(|operation| to_write(keyspace, operation));
     let writes = writes.collect::<Result<Vec<_>>>()?;
     Ok(Action::Transact { writes, make_room: false })
 }
@@ -154,11 +147,8 @@ pub(super) fn to_operation_result(write: &Write, result: WriteResult) -> Operati
     }
 }
 
-pub(super) fn to_entry(
-    key: Key,
-    Unpacked { value, version, deadline }: Unpacked,
-) -> (Entry, Shape) {
-    (Entry { key, value: value.decode(), version, expires_at: deadline }, value.packed_shape())
+pub(super) fn to_entry(key: Key, Unpacked { value, version, deadline }: Unpacked) -> Entry {
+    Entry { key, value: value.decode(), version, expires_at: deadline }
 }
 
 /// Returns one page of the entries that the caller may read.
@@ -231,8 +221,7 @@ mod tests {
     #[test]
     fn rejection_of_a_write_that_the_command_lacks_is_an_internal_error() {
         let delete = Operation::Delete { key: Key::new("a").unwrap(), if_version: None };
-        let action =
-            to_transaction(&Keyspace::new("test").unwrap(), &[delete], &Shapes::default()).unwrap();
+        let action = to_transaction(&Keyspace::new("test").unwrap(), &[delete]).unwrap();
         let kinds = [0, 1, 2].map(|index| {
             let rejection = Rejection { reason: RejectionReason::Absent, index: Some(index) };
             rejection_error(&rejection, &action).kind()

@@ -8,8 +8,8 @@ use serde::de::DeserializeOwned;
 use super::{StoreHandle, UpdateOptions};
 use crate::core::types::entry::{Entry, PutOptions, Ttl};
 use crate::core::types::error::{Error, Outcome, Result};
-use crate::core::types::value::merge::{Document, Part, merge_typed};
-use crate::core::types::value::{Shape, Value, from_value, to_storable_value, to_value};
+use crate::core::types::value::merge::merge_typed;
+use crate::core::types::value::{Value, from_value, to_storable_value, to_value};
 
 impl StoreHandle {
     /// Returns the value of a key as the type `T`, or None if the key is absent or expired.
@@ -94,15 +94,13 @@ impl StoreHandle {
         mut change: impl FnMut(Option<T>) -> Result<T>,
     ) -> Result<T> {
         let mut last = None;
-        let typed = |stored: Option<Document>| {
-            let old: Option<T> = stored.as_ref().map(|it| from_value(&it.0)).transpose()?;
+        let typed = |stored: Option<Value>| {
+            let old: Option<T> = stored.as_ref().map(from_value).transpose()?;
             let seen = old.as_ref().and_then(|old| to_value(old).ok());
             let new = to_value(last.insert(change(old)?))?;
-            let Some(((value, shape), seen)) = stored.zip(seen) else {
-                return Ok((new, Shape::Implied));
-            };
+            let Some((stored, seen)) = stored.zip(seen) else { return Ok(new) };
             let reread = |value: &Value| to_value(&from_value::<T>(value).ok()?).ok();
-            merge_typed(Part::new(&value, &shape), &seen, &new, reread)
+            merge_typed(&stored, &seen, &new, reread)
         };
         self.update_document(key, options, typed).await?;
         Ok(last.expect("the function has run"))

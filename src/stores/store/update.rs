@@ -6,13 +6,13 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::update_turns::Turn;
-use super::{Backend, NO_SHAPES, RawWallClock, ResolvedWrite, StoreHandle};
+use super::{Backend, RawWallClock, ResolvedWrite, StoreHandle};
 use crate::core::types::clock::{Clock as _, UnixMillis};
-use crate::core::types::entry::{Entry, Key, PutOptions, Read, Ttl};
+use crate::core::types::entry::{Entry, Key, PutOptions, Read, ReadPurpose, Ttl};
 use crate::core::types::error::{Error, Outcome, Result};
 use crate::core::types::limits::TTL_MS_MAX;
-use crate::core::types::value::merge::{Document, Part, Sight};
-use crate::core::types::value::{Encoded, Shape, Value};
+use crate::core::types::value::merge::Sight;
+use crate::core::types::value::{Encoded, Value};
 use crate::core::update::{self, Expiry, Next, PAUSE_MS_MAX};
 
 /// A browser has neither tokio's timers nor the system's clock.
@@ -82,7 +82,7 @@ impl StoreHandle {
     /// Replaces the value of a key by a function of it, exactly once, and returns the new entry.
     ///
     /// `change` gets None for an absent key. It runs again if someone else has written the key meanwhile.
-    /// The entry keeps its deadline. The parts that `change` leaves alone keep their [`Shape`].
+    /// The entry keeps its deadline. A table that `change` builds anew keeps the nulls and the kind of the one that it edits.
     ///
     /// ```
     /// # use plimsoll::store::{MemoryOptions, MemoryStore, StoreHandle};
@@ -105,16 +105,12 @@ impl StoreHandle {
         options: UpdateOptions,
         mut change: impl FnMut(Option<Value>) -> Result<Value>,
     ) -> Result<Entry> {
-        let change = |stored: Option<Document>| {
-            let new = change(stored.as_ref().map(|it| it.0.clone()))?;
-            let Some((value, shape)) = stored else { return Ok((new, Shape::Implied)) };
+        let change = |stored: Option<Value>| {
+            let new = change(stored.clone())?;
+            let Some(stored) = stored else { return Ok(new) };
             // This checks the depth, on which the merge relies.
             Encoded::new(&new)?;
-            Sight::default().merge(
-                Part::new(&value, &shape),
-                Part::plain(&value),
-                Part::plain(&new),
-            )
+            Sight::default().merge(&stored, &stored, &new)
         };
         self.update_document(key, options, change).await
     }
@@ -123,14 +119,12 @@ impl StoreHandle {
         &self,
         key: &str,
         options: UpdateOptions,
-        mut change: impl FnMut(Option<Document>) -> Result<Document>,
+        mut change: impl FnMut(Option<Value>) -> Result<Value>,
     ) -> Result<Entry> {
         let update = self.start_update(key, options).await?;
         loop {
-            let Read { found, shapes, .. } = update.read().await?;
-            let stored = found.map(|entry| (entry.value, shapes.get(&entry.key).clone()));
-            let (value, shape) = change(stored).map_err(unwritten)?;
-            if let Some(entry) = update.write(value, &shape).await? {
+            let stored = update.read().await?.found.map(|entry| entry.value);
+            if let Some(entry) = update.write(change(stored).map_err(unwritten)?).await? {
                 return Ok(entry);
             }
         }
@@ -154,7 +148,7 @@ impl StoreHandle {
         while written.is_none() {
             let counter = update.read().await?.found.map(|entry| entry.value);
             let sum = update::incremented(key, counter.as_ref(), by).map_err(unwritten)?;
-            written = update.write(sum.into(), &Shape::Implied).await?;
+            written = update.write(sum.into()).await?;
             if written.is_none() && update::should_add_again(update.progress().failures) {
                 written = update.add(by).await?;
             }
@@ -259,7 +253,7 @@ impl Update {
         loop {
             self.progress().attempt_start = self.deadline.map(|_| Instant::now());
             self.announce_retries();
-            let result = self.store.read_for_update(&self.key).await;
+            let result = self.store.read_for(ReadPurpose::Update, &self.key).await;
             trace("reads", result.as_ref().map(|it| it.found.as_ref()));
             match result {
                 Ok(read) => {
@@ -278,19 +272,12 @@ impl Update {
     }
 
     /// Returns None if the update has to start over.
-    pub async fn write(&self, value: Value, shape: &Shape) -> Result<Option<Entry>> {
+    pub async fn write(&self, value: Value) -> Result<Option<Entry>> {
         let options = self.progress().put.take();
         let options = options
             .ok_or_else(|| unwritten(Error::invalid("an update reads before each write")))?;
-        let plain = (*shape != Shape::Implied).then(|| value.clone());
         self.announce_retries();
-        let mut result = self.store.put_shaped(self.key.as_str(), value, shape, options).await;
-        // An emptied list has a shape, which a store of the program's own may not know.
-        if let (Some(value), Err(error)) = (plain, &result)
-            && error.detail("reason").and_then(Value::as_str) == Some(NO_SHAPES)
-        {
-            result = self.store.put(self.key.as_str(), value, options).await;
-        }
+        let result = self.store.put(self.key.as_str(), value, options).await;
         trace("puts", result.as_ref().map(Some));
         let attempt_ms =
             self.progress().attempt_start.map_or(0, |it| it.elapsed().as_millis() as u64);

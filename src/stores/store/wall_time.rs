@@ -34,15 +34,15 @@ impl WithDeadlines for CommandResult {
     }
 }
 
-impl WithDeadlines for Option<Entry> {
+impl WithDeadlines for Read<Option<Entry>> {
     fn deadlines(&mut self) -> impl Iterator<Item = &mut UnixMillis> {
-        self.iter_mut().filter_map(|entry| entry.expires_at.as_mut())
+        self.found.iter_mut().filter_map(|entry| entry.expires_at.as_mut())
     }
 }
 
-impl WithDeadlines for Read<Option<Entry>> {
+impl WithDeadlines for Read<Vec<Entry>> {
     fn deadlines(&mut self) -> impl Iterator<Item = &mut UnixMillis> {
-        self.found.deadlines()
+        self.found.iter_mut().filter_map(|entry| entry.expires_at.as_mut())
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::warning::warn_caller;
-use crate::core::types::entry::{Change, Shapes, Version};
+use crate::core::types::entry::{Change, Version};
 use crate::core::types::error::{Error, Result};
 
 /// Time between two looks at the obstacle of a source that has no change.
@@ -44,18 +44,13 @@ pub trait ChangeSource: Send {
         None
     }
 
-    /// Returns the shapes of the values in the last change that the source has returned.
-    fn shapes(&self) -> Shapes {
-        Shapes::default()
-    }
-
     /// Returns why the source can't receive changes at the moment, if it can't.
     #[doc(hidden)]
     fn obstacle(&self) -> Option<String> {
         None
     }
 
-    /// Makes the source read ahead only while `room` has bytes left, and keep no shapes. Scripts need none.
+    /// Makes the source read ahead only while `room` has bytes left.
     #[doc(hidden)]
     fn share_memory(&mut self, _room: Arc<AtomicIsize>) {}
 }
@@ -163,12 +158,6 @@ impl Watch {
     #[must_use]
     pub fn position(&self) -> Option<Version> {
         self.source.as_ref()?.position()
-    }
-
-    /// Returns the shapes of the values in the last change that [`next`](Self::next) has returned.
-    #[must_use]
-    pub fn shapes(&self) -> Shapes {
-        self.source.as_ref().map(|source| source.shapes()).unwrap_or_default()
     }
 
     /// Takes the memory of unread changes from `room`, which the watches of one script share.

@@ -12,10 +12,9 @@ use super::WatchQuery;
 use super::wall_time::WithDeadlines as _;
 use crate::core::kv::{QualifiedKey, RevisionChange, StateMachine, Subscription};
 use crate::core::policy::Rights;
-use crate::core::types::entry::{Change, Key, Shapes, Version};
+use crate::core::types::entry::{Change, Version};
 use crate::core::types::error::{Error, ErrorKind, Result};
 use crate::core::types::keyspace::Keyspace;
-use crate::core::types::value::Encoded;
 
 /// Position of a watch in the history of a state machine.
 pub(crate) struct WatchCursor {
@@ -59,11 +58,6 @@ impl WatchCursor {
             last_delivered_version: query.after,
             subscription: None,
         })
-    }
-
-    /// Returns the shapes of the values in the last change that [`Self::next`] has returned.
-    pub fn shapes(&self) -> Shapes {
-        self.filter.shapes()
     }
 
     pub fn last_scanned_version(&self) -> Version {
@@ -126,44 +120,24 @@ pub(super) struct WatchFilter {
     keyspace: Keyspace,
     prefix: Vec<u8>,
     rights: Rights,
-    /// Values with a shape in the last change that has passed the filter.
-    shaped_values: Vec<(Key, Encoded)>,
 }
 
 impl WatchFilter {
     pub fn new(keyspace: &Keyspace, query: &WatchQuery, rights: &Rights) -> Self {
-        Self {
-            keyspace: keyspace.clone(),
-            prefix: query.prefix.clone(),
-            rights: rights.clone(),
-            shaped_values: Vec::new(),
-        }
+        Self { keyspace: keyspace.clone(), prefix: query.prefix.clone(), rights: rights.clone() }
     }
 
     /// Filters the key changes of one command, and converts them for the watcher. Returns None if
     /// none remain.
     ///
     /// `epoch` is the state machine's random id, which becomes part of the change's version.
-    pub fn apply(&mut self, change: &RevisionChange, epoch: u64) -> Option<Change> {
-        let (mut events, mut shaped_values) = (Vec::new(), Vec::new());
-        for event in change.events.iter().filter(|event| self.matches(&event.key)) {
-            events.push(event.to_event());
-            if let Some(record) = event.record.as_ref().filter(|record| record.value.has_shape()) {
-                shaped_values.push((event.key.to_key(), record.value.clone()));
-            }
-        }
+    pub fn apply(&self, change: &RevisionChange, epoch: u64) -> Option<Change> {
+        let matching = change.events.iter().filter(|event| self.matches(&event.key));
+        let events = Vec::from_iter(matching.map(|event| event.to_event()));
         if events.is_empty() {
             return None;
         }
-        self.shaped_values = shaped_values;
         Some(Change { revision: Version::Numbered { epoch, revision: change.revision }, events })
-    }
-
-    /// Returns the shapes of the values in the last change that has passed the filter.
-    pub fn shapes(&self) -> Shapes {
-        let mut shapes = Shapes::default();
-        self.shaped_values.iter().for_each(|(key, value)| shapes.insert(key, value.packed_shape()));
-        shapes
     }
 
     fn matches(&self, qualified_key: &QualifiedKey) -> bool {

@@ -11,10 +11,10 @@ use super::{Exit, stdout};
 use crate::adapters::json::compact;
 use crate::adapters::sql::payload;
 use crate::core::kv_api::{Record, Row};
-use crate::core::types::entry::{Change, Entry, Event, Shapes, Version};
+use crate::core::types::entry::{Change, Entry, Event, Version};
 use crate::core::types::error::Error;
 use crate::core::types::quote::{is_printable, shell_word, visible};
-use crate::core::types::value::{Shape, Table, Value};
+use crate::core::types::value::{Table, Value};
 use crate::stores::config::Config;
 use crate::stores::store::Info;
 
@@ -33,30 +33,30 @@ macro_rules! say_styled {
 pub(super) use say_styled;
 
 /// Prints a value and a newline: a string as its bytes, any other value as JSON.
-pub fn value(value: &Value, shape: &Shape, format: &FormatArgs) {
+pub fn value(value: &Value, format: &FormatArgs) {
     match value {
-        Value::String(text) if !format.json => bytes(text),
-        value => line(&shaped_json(value, shape)),
+        Value::String(text) | Value::Bytes(text) if !format.json => bytes(text),
+        value => line(&json(value)),
     }
 }
 
 /// Prints the exact bytes of a string, or the JSON of any other value, without a newline.
-pub fn raw_value(value: &Value, shape: &Shape) {
+pub fn raw_value(value: &Value) {
     match value {
-        Value::String(bytes) => stdout::write(bytes),
-        value => stdout::write(shaped_json(value, shape).as_bytes()),
+        Value::String(bytes) | Value::Bytes(bytes) => stdout::write(bytes),
+        value => stdout::write(json(value).as_bytes()),
     }
 }
 
 /// Prints an entry of a store, one field per line.
-pub fn entry(entry: &Entry, shape: &Shape, position: Option<Version>, format: &FormatArgs) {
+pub fn entry(entry: &Entry, position: Option<Version>, format: &FormatArgs) {
     if format.json {
-        return line(&entry_json(entry, shape, position));
+        return line(&entry_json(entry, position));
     }
     named_bytes("key:     ", &quote_key_on_terminal(entry.key.as_str().as_bytes()));
     match &entry.value {
-        Value::String(text) => named_bytes("value:   ", text),
-        value => say!("value:   {}", shaped_json(value, shape)),
+        Value::String(text) | Value::Bytes(text) => named_bytes("value:   ", text),
+        value => say!("value:   {}", json(value)),
     }
     say!("version: {}", entry.version);
     match entry.expires_at {
@@ -103,15 +103,15 @@ impl Listing {
     }
 
     /// Prints one line per entry: the key, a tab and the value.
-    pub fn print_entries(&mut self, entries: &[Entry], shapes: &Shapes) {
+    pub fn print_entries(&mut self, entries: &[Entry]) {
         let line = |entry: &Entry| {
             let mut line = quote_key_on_terminal(entry.key.as_str().as_bytes());
             line.push(b'\t');
-            let value = shaped_json(&entry.value, shapes.packed(&entry.key));
+            let value = json(&entry.value);
             line.extend_from_slice(escape_text_on_terminal(&value).as_bytes());
             line
         };
-        self.print(entries, |entry| entry_json(entry, shapes.packed(&entry.key), None), line);
+        self.print(entries, |entry| entry_json(entry, None), line);
     }
 
     /// Prints one line per row: the key's name, expiration and metadata, separated by tabs. A
@@ -176,10 +176,10 @@ impl Listing {
 }
 
 /// Prints a change of a store, with one line per event: revision, kind of event, key and value.
-pub fn print_change(change: &Change, shapes: &Shapes, format: &FormatArgs) {
+pub fn print_change(change: &Change, format: &FormatArgs) {
     let revision = change.revision;
     if format.json {
-        let events: Vec<_> = change.events.iter().map(|it| event_json(it, shapes)).collect();
+        let events: Vec<_> = change.events.iter().map(event_json).collect();
         say!(r#"{{"revision":"{revision}","events":[{}]}}"#, events.join(","));
         return;
     }
@@ -189,7 +189,7 @@ pub fn print_change(change: &Change, shapes: &Shapes, format: &FormatArgs) {
         lines.extend(quote_key_on_terminal(event.key.as_str().as_bytes()));
         if let Some(entry) = &event.entry {
             lines.push(b'\t');
-            let value = shaped_json(&entry.value, shapes.packed(&entry.key));
+            let value = json(&entry.value);
             lines.extend_from_slice(escape_text_on_terminal(&value).as_bytes());
         }
         lines.push(b'\n');
@@ -197,12 +197,12 @@ pub fn print_change(change: &Change, shapes: &Shapes, format: &FormatArgs) {
     stdout::write(&lines);
 }
 
-fn event_json(event: &Event, shapes: &Shapes) -> String {
+fn event_json(event: &Event) -> String {
     let kind = event.kind.as_str();
     let key = json(&event.key.as_str().into());
     match &event.entry {
         Some(entry) => {
-            let entry = entry_json(entry, shapes.packed(&entry.key), None);
+            let entry = entry_json(entry, None);
             format!(r#"{{"type":"{kind}","key":{key},"entry":{entry}}}"#)
         }
         None => format!(r#"{{"type":"{kind}","key":{key}}}"#),
@@ -354,9 +354,9 @@ fn escape_text_on_terminal(text: &str) -> Cow<'_, str> {
 ///
 /// The text is built by hand. Converting the entry to a [`Value`] first could exceed the size limit
 /// for values.
-fn entry_json(entry: &Entry, shape: &Shape, position: Option<Version>) -> String {
+fn entry_json(entry: &Entry, position: Option<Version>) -> String {
     let key = json(&entry.key.as_str().into());
-    let (value, version) = (shaped_json(&entry.value, shape), entry.version);
+    let (value, version) = (json(&entry.value), entry.version);
     let expires_at = match entry.expires_at {
         Some(deadline) => format!(r#","expires_at":{:?}"#, deadline.as_seconds()),
         None => String::new(),
@@ -402,11 +402,7 @@ pub fn json_of_bytes(bytes: &[u8]) -> String {
 /// Returns a value as JSON. Data that JSON cannot express, such as binary strings, becomes an
 /// object with a `$plimsoll` tag.
 fn json(value: &Value) -> String {
-    shaped_json(value, &Shape::Implied)
-}
-
-fn shaped_json(value: &Value, shape: &Shape) -> String {
-    let bytes = payload::encode_shaped(value, shape).expect("the value was in a store");
+    let bytes = payload::encode(value).expect("the value was in a store");
     String::from_utf8(bytes).expect("JSON is UTF-8")
 }
 

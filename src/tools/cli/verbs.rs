@@ -19,7 +19,7 @@ use crate::adapters::sql::payload;
 use crate::core::types::entry::{Condition, Entry, ListQuery, PutOptions, Read, Ttl, Version};
 use crate::core::types::error::Error;
 use crate::core::types::limits::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, PAYLOAD_BYTES_MAX};
-use crate::core::types::value::{Shape, Value};
+use crate::core::types::value::Value;
 use crate::stores::store::WatchQuery;
 
 /// Runs `plimsoll get`.
@@ -32,11 +32,10 @@ pub async fn get(args: GetArgs) -> Result<Exit, Error> {
     };
     let read = read_entry(id, &key, &args.common, &args.position).await?;
     let value = &read.found.value;
-    let shape = read.shapes.packed(&read.found.key);
     if args.raw {
-        output::raw_value(value, shape);
+        output::raw_value(value);
     } else {
-        output::value(value, shape, &args.common.format);
+        output::value(value, &args.common.format);
     }
     Ok(Exit::Done)
 }
@@ -50,7 +49,7 @@ pub async fn entry(EntryArgs { common: args, position }: EntryArgs) -> Result<Ex
         Target::Store(id) => id,
     };
     let read = read_entry(id, &key, &args, &position).await?;
-    output::entry(&read.found, read.shapes.packed(&read.found.key), read.position, &args.format);
+    output::entry(&read.found, read.position, &args.format);
     Ok(Exit::Done)
 }
 
@@ -62,10 +61,10 @@ async fn read_entry(
     position_args: &PositionArgs,
 ) -> Result<Read<Entry>, Error> {
     let opened = OpenStore::open(&args.location, id).await?;
-    let Read { found, position, shapes } = opened.store.read(text_of(key)?).await?;
+    let Read { found, position } = opened.store.read(text_of(key)?).await?;
     opened.close().await;
     print_position(position_args, position)?;
-    Ok(Read { found: found.ok_or_else(|| absent(key))?, position, shapes })
+    Ok(Read { found: found.ok_or_else(|| absent(key))?, position })
 }
 
 fn print_position(args: &PositionArgs, position: Option<Version>) -> Result<(), Error> {
@@ -89,11 +88,11 @@ pub async fn set(args: SetArgs) -> Result<Exit, Error> {
         Target::KvNamespace(name) => return kv::put(name, &key, &args.common, &args.value).await,
         Target::Store(id) => id,
     };
-    let (value, shape, ttl) = parse_value(&args.value, &args.common.format)?;
+    let (value, ttl) = parse_value(&args.value, &args.common.format)?;
     let opened = OpenStore::open(&args.common.location, id).await?;
     opened.warn_if_in_memory();
     let options = PutOptions { ttl, condition: Condition::None };
-    opened.store.put_shaped(text_of(&key)?, value, &shape, options).await?;
+    opened.store.put(text_of(&key)?, value, options).await?;
     opened.close().await;
     // As in Lua, a successful `set` returns true.
     Ok(output::answer(true))
@@ -110,7 +109,7 @@ pub async fn put(args: PutArgs) -> Result<Exit, Error> {
         Target::KvNamespace(name) => return kv::put(name, &key, &args.common, &args.value).await,
         Target::Store(id) => id,
     };
-    let (value, shape, ttl) = parse_value(&args.value, &args.common.format)?;
+    let (value, ttl) = parse_value(&args.value, &args.common.format)?;
     let condition = match (args.if_absent, &args.if_version) {
         (true, Some(_)) => {
             return Err(Error::invalid("--if-absent and --if-version exclude each other"));
@@ -122,9 +121,9 @@ pub async fn put(args: PutArgs) -> Result<Exit, Error> {
     let opened = OpenStore::open(&args.common.location, id).await?;
     opened.warn_if_in_memory();
     let options = PutOptions { ttl, condition };
-    let entry = opened.store.put_shaped(text_of(&key)?, value, &shape, options).await?;
+    let entry = opened.store.put(text_of(&key)?, value, options).await?;
     opened.close().await;
-    output::entry(&entry, &shape, None, &args.common.format);
+    output::entry(&entry, None, &args.common.format);
     Ok(Exit::Done)
 }
 
@@ -177,12 +176,12 @@ pub async fn list(args: ListArgs) -> Result<Exit, Error> {
     let mut first_position = None;
     loop {
         query = query.limit(left.min(PAGE_ITEMS_MAX));
-        let Read { found: page, position, shapes } = opened.store.read_page(&query).await?;
+        let Read { found: page, position } = opened.store.read_page(&query).await?;
         if first_position.is_none() {
             print_position(&args.position, position)?;
         }
         let position = *first_position.get_or_insert(position);
-        listing.print_entries(&page.items, &shapes);
+        listing.print_entries(&page.items);
         left -= page.items.len();
         if !page.has_more || left == 0 || stdout::has_failed() {
             listing.end_entries(&page.cursor, page.has_more, position);
@@ -214,7 +213,7 @@ pub async fn watch(args: WatchArgs) -> Result<Exit, Error> {
             () = &mut pipe_closed => None,
         };
         let Some(change) = next else { break };
-        output::print_change(&change, &watch.shapes(), &args.format);
+        output::print_change(&change, &args.format);
         changes_left -= 1;
     }
     opened.close().await;
@@ -253,11 +252,8 @@ pub fn text_of(key: &[u8]) -> Result<&str, Error> {
     })
 }
 
-/// Returns the value to write, its shape and its time to live.
-fn parse_value(
-    args: &ValueArgs,
-    format: &FormatArgs,
-) -> Result<(Value, Shape, Option<Ttl>), Error> {
+/// Returns the value to write and its time to live.
+fn parse_value(args: &ValueArgs, format: &FormatArgs) -> Result<(Value, Option<Ttl>), Error> {
     if args.expiration.is_some() || args.metadata.is_some() {
         return Err(Error::invalid(
             "--expiration and --metadata are for namespaces of KV: write kv:NAMESPACE for the store",
@@ -265,13 +261,12 @@ fn parse_value(
     }
     // JSON can be much longer than its value.
     let bytes = value_bytes(args, format, PAYLOAD_BYTES_MAX)?;
-    let (value, shape) =
-        if format.json { value_of_json(&bytes)? } else { (bytes.into(), Shape::Implied) };
+    let value = if format.json { value_of_json(&bytes)? } else { bytes.into() };
     let ttl = args.ttl.map(Ttl::from_seconds).transpose()?.flatten();
-    Ok((value, shape, ttl))
+    Ok((value, ttl))
 }
 
-fn value_of_json(text: &[u8]) -> Result<(Value, Shape), Error> {
+fn value_of_json(text: &[u8]) -> Result<Value, Error> {
     let in_value =
         |error: Error| Error::invalid(error.message().to_owned()).context("the value of --json");
     let value = payload::decode_input(text).map_err(in_value).map_err(|error| {

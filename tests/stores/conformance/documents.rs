@@ -1,11 +1,11 @@
-//! JSON documents come back equal, and programs without shapes see the plain value.
+//! JSON documents come back equal.
 
-use plimsoll::entry::{Key, ListQuery, Operation, PutOptions, Shapes};
+use plimsoll::entry::{Key, ListQuery, Operation, PutOptions};
 use plimsoll::error::ErrorKind;
-use plimsoll::json::payload::{decode, decode_shaped, encode_shaped};
+use plimsoll::json::payload::{decode, encode};
 use plimsoll::limits::VALUE_BYTES_MAX;
 use plimsoll::store::WatchQuery;
-use plimsoll::value::{Shape, Value};
+use plimsoll::value::Value;
 
 use super::{Sample, Store, assert_refused, kinds};
 use crate::support::search::search;
@@ -26,36 +26,35 @@ pub const DOCUMENTS: &[&str] = &[
     r#"{"$plimsoll":"table","i:7":null}"#,
 ];
 
-fn text(value: &Value, shape: &Shape) -> String {
-    String::from_utf8(encode_shaped(value, shape).unwrap()).unwrap()
+fn text(value: &Value) -> String {
+    String::from_utf8(encode(value).unwrap()).unwrap()
 }
 
 #[tokio::test]
 async fn document_comes_back_from_reads_and_lists() {
     for kind in kinds() {
         let store = Store::open(kind, 0).await;
-        let key = Key::new("k").unwrap();
         for document in DOCUMENTS {
-            let (value, shape) = decode_shaped(document.as_bytes()).unwrap();
-            store.put_shaped("k", value, &shape, PutOptions::default()).await.unwrap();
+            let value = decode(document.as_bytes()).unwrap();
+            store.put("k", value, PutOptions::default()).await.unwrap();
 
             let read = store.read("k").await.unwrap();
-            assert_eq!(
-                text(&read.found.unwrap().value, read.shapes.get(&key)),
-                *document,
-                "{kind:?}"
-            );
+            assert_eq!(text(&read.found.unwrap().value), *document, "{kind:?}");
             let page = store.read_page(&ListQuery::new()).await.unwrap();
-            assert_eq!(
-                text(&page.found.items[0].value, page.shapes.get(&key)),
-                *document,
-                "{kind:?}"
-            );
-            assert_eq!(store.get("k").await.unwrap(), decode(document.as_bytes()).ok(), "{kind:?}");
+            assert_eq!(text(&page.found.items[0].value), *document, "{kind:?}");
+
+            let value = store.get("k").await.unwrap().unwrap();
+            let copy = store.put("l", value, PutOptions::default()).await.unwrap();
+            assert_eq!(text(&copy.value), *document, "{kind:?}");
+            assert_eq!(text(&store.get("l").await.unwrap().unwrap()), *document, "{kind:?}");
         }
 
         store.write("k", Value::table()).await;
-        assert!(store.read("k").await.unwrap().shapes.is_empty(), "{kind:?} keeps an old shape");
+        assert_eq!(
+            text(&store.get("k").await.unwrap().unwrap()),
+            "{}",
+            "{kind:?} keeps an old shape"
+        );
     }
 }
 
@@ -67,35 +66,30 @@ async fn watch_reports_the_shapes_of_a_transaction() {
             continue;
         }
         let mut watch = store.watch(&WatchQuery::default()).await.unwrap();
-        let mut shapes = Shapes::default();
         let operations = DOCUMENTS.iter().map(|document| {
-            let (key, (value, shape)) =
-                (Key::new(document).unwrap(), decode_shaped(document.as_bytes()).unwrap());
-            shapes.insert(&key, shape);
+            let (key, value) = (Key::new(document).unwrap(), decode(document.as_bytes()).unwrap());
             Operation::Put { key, value, options: PutOptions::default() }
         });
-        store.transact_shaped(&operations.collect::<Vec<_>>(), &shapes).await.unwrap();
-        store.write("[]", 1).await;
+        store.transact(&operations.collect::<Vec<_>>()).await.unwrap();
 
-        assert_eq!(watch.next(None).await.unwrap().unwrap().events.len(), DOCUMENTS.len());
-        assert_eq!(watch.shapes(), shapes, "{kind:?}");
-        watch.next(None).await.unwrap();
-        assert!(watch.shapes().is_empty(), "{kind:?}");
+        let events = watch.next(None).await.unwrap().unwrap().events;
+        assert_eq!(events.len(), DOCUMENTS.len());
+        for event in events {
+            assert_eq!(text(&event.entry.unwrap().value), event.key.as_str(), "{kind:?}");
+        }
     }
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn shape_is_rejected_if_it_does_not_fit_or_is_too_large(sample: Sample) {
+async fn shape_is_rejected_if_it_is_too_large(sample: Sample) {
     let nulls = format!("[{}null]", "null,".repeat(VALUE_BYTES_MAX / 4));
-    let (empty, too_large) = decode_shaped(nulls.as_bytes()).unwrap();
+    let too_large = decode(nulls.as_bytes()).unwrap();
     for kind in sample.kinds() {
         let store = Store::open(kind, 0).await;
-        for (shape, problem) in [(&Shape::Bytes, "does not fit"), (&too_large, "too large")] {
-            let result = store.put_shaped("k", empty.clone(), shape, PutOptions::default()).await;
-            let error = assert_refused(result, ErrorKind::Invalid);
-            assert!(error.message().contains(problem), "{kind:?}: {error}");
-        }
+        let result = store.put("k", too_large.clone(), PutOptions::default()).await;
+        let error = assert_refused(result, ErrorKind::Invalid);
+        assert!(error.message().contains("too large"), "{kind:?}: {error}");
         assert!(!store.has("k").await.unwrap());
     }
 }
-search!(shape_is_rejected_if_it_does_not_fit_or_is_too_large, Sample::Few, Sample::All);
+search!(shape_is_rejected_if_it_is_too_large, Sample::Few, Sample::All);

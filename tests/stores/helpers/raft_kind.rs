@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use plimsoll::clock::{Clock as _, ManualClock};
 use plimsoll::cluster::ClusterSession;
 use plimsoll::entry::{
-    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Version,
+    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, ReadPurpose, Version,
 };
 use plimsoll::error::Result;
 use plimsoll::keyspace::Keyspace;
@@ -17,7 +17,7 @@ use plimsoll::policy::Rights;
 use plimsoll::raft::{ClusterId, Options, RaftId};
 use plimsoll::storage_fs::FsDisk;
 use plimsoll::store::{Info, RaftStore, ResolvedWrite, Store, Watch, WatchQuery};
-use plimsoll::value::{Shape, Value};
+use plimsoll::value::Value;
 
 use crate::support::reach::Reach;
 
@@ -90,59 +90,36 @@ impl Store for Settled {
         self.store.info()
     }
 
-    async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
-        self.settled().await.entry(key).await
-    }
-
     async fn has(&self, key: &Key) -> Result<bool> {
         self.settled().await.has(key).await
-    }
-
-    async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
-        self.store.put(key, value, options).await
     }
 
     async fn delete(&self, key: &Key, if_version: Option<Version>) -> Result<bool> {
         self.store.delete(key, if_version).await
     }
 
-    async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
-        self.settled().await.list(query, rights).await
-    }
-
-    async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
-        self.store.transact(operations).await
-    }
-
     async fn watch(&self, query: &WatchQuery, rights: &Rights) -> Result<Watch> {
         self.settled().await.watch(query, rights).await
     }
 
-    async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
-        self.settled().await.read(key).await
+    async fn read(&self, key: &Key, purpose: ReadPurpose) -> Result<Read<Option<Entry>>> {
+        self.settled().await.read(key, purpose).await
     }
 
     async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
         self.settled().await.read_page(query, rights).await
     }
 
-    async fn put_shaped(
-        &self,
-        key: Key,
-        value: Value,
-        shape: &Shape,
-        options: PutOptions,
-    ) -> Result<Entry> {
-        self.store.put_shaped(key, value, shape, options).await
+    async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
+        self.store.put(key, value, options).await
     }
 
-    async fn transact_shaped(
+    async fn transact(
         &self,
         stamp: Option<SessionStamp>,
         operations: &[Operation],
-        shapes: &Shapes,
     ) -> Result<Vec<OperationResult>> {
-        self.store.transact_shaped(stamp, operations, shapes).await
+        self.store.transact(stamp, operations).await
     }
 
     async fn resolve(&self, operation: &str, rights: &Rights) -> Result<ResolvedWrite> {

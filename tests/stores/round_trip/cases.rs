@@ -5,7 +5,7 @@ use plimsoll::json::payload;
 use plimsoll::limits::{
     KEY_BYTES_MAX, PAGE_BYTES_MAX, SERVER_REQUEST_BYTES_MAX, VALUE_BYTES_MAX, VALUE_DEPTH_MAX,
 };
-use plimsoll::value::{Encoded, Shape, Table, TableKey, Value};
+use plimsoll::value::{Encoded, Table, TableKey, Value};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -22,16 +22,15 @@ const FILLER_BYTES_MIN: usize = 1 << 14;
 pub struct Case {
     pub key: String,
     pub value: Value,
-    pub shape: Shape,
     pub json: String,
     /// The limit that the value exceeds, if any.
     pub exceeded_limit: Option<usize>,
 }
 
 impl Case {
-    fn new(key: String, value: Value, shape: Shape) -> Self {
-        let json = String::from_utf8(payload::encode_shaped(&value, &shape).unwrap()).unwrap();
-        Self { key, value, shape, json, exceeded_limit: None }
+    fn new(key: String, value: Value) -> Self {
+        let json = String::from_utf8(payload::encode(&value).unwrap()).unwrap();
+        Self { key, value, json, exceeded_limit: None }
     }
 
     /// Returns the line that an export has for this entry.
@@ -119,14 +118,14 @@ impl Form {
 /// Source of cases, which depend only on its seed.
 pub struct Generator {
     runner: TestRunner,
-    /// Whether values get nulls and empty lists, which Lua and gRPC can't write.
-    has_shapes: bool,
+    /// Whether values get nulls, which a script can't create.
+    has_nulls: bool,
 }
 
 impl Generator {
-    pub fn new(seed: u64, has_shapes: bool) -> Self {
+    pub fn new(seed: u64, has_nulls: bool) -> Self {
         let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &seed.to_le_bytes().repeat(4));
-        Self { runner: TestRunner::new_with_rng(Config::default(), rng), has_shapes }
+        Self { runner: TestRunner::new_with_rng(Config::default(), rng), has_nulls }
     }
 
     fn draw<S: Strategy>(&mut self, strategy: S) -> S::Value {
@@ -140,18 +139,17 @@ impl Generator {
         values.push(all_edges.into());
         let mut cases = Vec::new();
         for (number, value) in values.into_iter().enumerate() {
-            cases.push(Case::new(format!("small{number:02}"), value, Shape::Implied));
+            cases.push(Case::new(format!("small{number:02}"), value));
         }
 
         let mut value = self.draw(any_scalar());
         for _ in 0..VALUE_DEPTH_MAX {
             value = Table::from_iter([(self.draw(any_key()), value)]).into();
         }
-        let deepest = Case::new("deepest".into(), value, Shape::Implied);
+        let deepest = Case::new("deepest".into(), value);
         cases.push(Case {
             key: "too-deep".into(),
             value: Table::from_iter([(1, deepest.value.clone())]).into(),
-            shape: Shape::Implied,
             json: format!("[{}]", deepest.json),
             exceeded_limit: Some(VALUE_DEPTH_MAX),
         });
@@ -162,17 +160,16 @@ impl Generator {
     /// Returns values at both sides of the size limit. They are mostly filler, and so quick to check.
     pub fn large_cases(&mut self, form: Form) -> Vec<Case> {
         let count = self.draw(2_000..3_000_i64);
-        let shape = self.shape();
+        let null_count = if self.has_nulls { self.draw(0..500_usize) } else { 0 };
         let missing = self.draw(select(vec![0, 0, 1, 2]));
-        let largest = sized("k".repeat(KEY_BYTES_MAX), form, count, shape, missing);
+        let largest = sized("k".repeat(KEY_BYTES_MAX), form, count, null_count, missing);
 
         let excess = self.draw(1..4_usize);
         let longer_start = FILLER_START.to_owned() + &"x".repeat(missing + excess);
         let filler = filler_of(&largest.value).replacen(FILLER_START, &longer_start, 1);
         let too_large = Case {
             key: "too-large".into(),
-            value: form.table(count, &filler).into(),
-            shape: largest.shape.clone(),
+            value: with_nulls(form.table(count, &filler), null_count),
             json: largest.json.replacen(FILLER_START, &longer_start, 1),
             exceeded_limit: Some(VALUE_BYTES_MAX),
         };
@@ -186,54 +183,44 @@ impl Generator {
         let mut cases = Vec::new();
         for number in 0..4 {
             let missing = self.draw(1..4_usize);
-            cases.push(sized(
-                format!("p{number}"),
-                Form::ListWithField,
-                1,
-                Shape::Implied,
-                missing,
-            ));
+            cases.push(sized(format!("p{number}"), Form::ListWithField, 1, 0, missing));
         }
-        cases.push(Case::new("p4".into(), true.into(), Shape::Implied));
+        cases.push(Case::new("p4".into(), true.into()));
         cases
-    }
-
-    /// Returns a shape for a table of any [`Form`].
-    fn shape(&mut self) -> Shape {
-        if !self.has_shapes {
-            return Shape::Implied;
-        }
-        let count = self.draw(0..500);
-        Shape::Map((0..count).map(|number| (format!("null{number}").into(), Shape::Null)).collect())
     }
 }
 
 /// Returns a value of the largest size that consists of tiny members, and so has the longest JSON.
 pub fn densest_case(form: Form) -> Vec<Case> {
-    vec![sized("dense".into(), form, form.count_max(), Shape::Implied, 0)]
+    vec![sized("dense".into(), form, form.count_max(), 0, 0)]
 }
 
 /// Returns values whose JSON has the size of the largest request, and one byte more.
 pub fn request_cases() -> Vec<Case> {
     let with_filler = |key: &str, length: usize| {
         let value = Form::BinaryItems.table(190_000, &"x".repeat(length));
-        Case::new(key.into(), value.into(), Shape::Implied)
+        Case::new(key.into(), value.into())
     };
     let room = SERVER_REQUEST_BYTES_MAX - with_filler("", 0).json.len();
     vec![with_filler("r0", room), with_filler("r1", room + 1)]
 }
 
 /// Returns a case whose value is `missing` bytes below the size limit.
-fn sized(key: String, form: Form, count: i64, shape: Shape, missing: usize) -> Case {
+fn sized(key: String, form: Form, count: i64, null_count: usize, missing: usize) -> Case {
     let with_filler = |length: usize| {
         let filler = FILLER_START.to_owned() + &"x".repeat(length - FILLER_START.len());
-        Value::from(form.table(count, &filler))
+        with_nulls(form.table(count, &filler), null_count)
     };
-    let size_of = |value: &Value| Encoded::with_shape(value, &shape).unwrap().len();
+    let size_of = |value: &Value| Encoded::new(value).unwrap().len();
     let room = VALUE_BYTES_MAX - size_of(&with_filler(FILLER_BYTES_MIN));
     let value = with_filler(FILLER_BYTES_MIN + room - missing);
     assert_eq!(size_of(&value), VALUE_BYTES_MAX - missing);
-    Case::new(key, value, shape)
+    Case::new(key, value)
+}
+
+fn with_nulls(mut table: Table, count: usize) -> Value {
+    (0..count).for_each(|number| table.insert_null(format!("null{number}")));
+    table.into()
 }
 
 fn filler_of(value: &Value) -> &str {
@@ -280,7 +267,7 @@ fn any_key() -> impl Strategy<Value = TableKey> {
         Value::Boolean(boolean) => Some(TableKey::Boolean(boolean)),
         Value::Integer(integer) => Some(TableKey::Integer(integer)),
         Value::Float(float) => TableKey::float(float),
-        Value::String(bytes) => Some(TableKey::String(bytes)),
+        Value::String(bytes) | Value::Bytes(bytes) => Some(TableKey::String(bytes)),
         Value::Table(_) => None,
     };
     let names = vec!["$plimsoll", "hex", "value", "i:1", "i:01", "i:+1", "s:a", "x:ff", "1"];

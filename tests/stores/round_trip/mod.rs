@@ -124,7 +124,7 @@ async fn run_trials(
         let form = FORMS[(number + number / (stores.len() * WAYS.len())) % FORMS.len()];
         println!("SEED={}, trial {number}: {form:?} by {way:?} into {id}", explore::seed());
         let seed = (explore::seed() << 32) + number as u64;
-        let mut generator = Generator::new(seed, !matches!(way, Way::Lua | Way::Grpc));
+        let mut generator = Generator::new(seed, way != Way::Lua);
         trial(world, way, id, generate(&mut generator, form)).await;
     }
 }

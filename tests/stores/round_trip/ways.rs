@@ -19,6 +19,9 @@ use crate::support::program::{Ran, finish, plimsoll};
 /// Largest message that `docs/grpc.md` tells a client to receive, in bytes.
 const GRPC_RECEIVE_BYTES: usize = 8 << 20;
 
+const SCRATCH_STORE: &str = "app:scratch";
+const SCRATCH_ENTRY: &str = "\n  - { name: scratch, kind: store.memory }";
+
 const LUA_SET: &str = "local id, key, value = ...
     local _, problem = require('store').get(id):set(key, value)
     return problem and tostring(problem)";
@@ -58,7 +61,7 @@ impl World {
     /// Opens a configuration with these entries, in the namespace `app`.
     pub async fn open(entries: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let yaml = format!("version: '1.0'\nnamespace: app\nentries:{entries}");
+        let yaml = format!("version: '1.0'\nnamespace: app\nentries:{SCRATCH_ENTRY}{entries}");
         std::fs::write(folder.path().join("app.yaml"), &yaml).unwrap();
         let config = Config::parse(&yaml, folder.path(), "app.yaml", LoadOptions::default());
         let engine = Plimsoll::open(config.unwrap()).await.unwrap();
@@ -75,7 +78,7 @@ impl World {
             let ran = self.run(&["import", id, "-"], &lines);
             return if ran.code == 0 { Ok(()) } else { Err(ran.stderr) };
         }
-        for Case { key, value, shape, json, .. } in cases {
+        for Case { key, value, json, .. } in cases {
             let problem = match way {
                 Way::Lua => {
                     let arguments = (id, key.as_str(), self.to_lua(value));
@@ -88,7 +91,7 @@ impl World {
                 }
                 _ => {
                     let store = self.handle(way, id).await;
-                    let put = store.put_shaped(key, value.clone(), shape, PutOptions::default());
+                    let put = store.put(key, value.clone(), PutOptions::default());
                     put.await.err().map(|error| error.to_string())
                 }
             };
@@ -117,32 +120,31 @@ impl World {
         }
     }
 
-    /// Returns true if a read of the key returns the case, with its shape if the way has shapes.
+    /// Returns true if a read of the key returns the case.
     async fn gets(&self, way: Way, id: &str, case: &Case) -> bool {
         let key = case.key.as_str();
         match way {
             Way::Lua => {
                 let value = self.lua.load(LUA_GET).call_async((id, key)).await.unwrap();
-                from_lua(value) == case.value
+                self.written_back(value).await == case.value
             }
             Way::Http => {
                 let reply = self.http().get(&format!("/v1/stores/{id}/entries/{key}")).await;
                 assert_eq!(reply.status, 200, "{}", reply.text);
                 reply.text.starts_with(&format!(r#"{{"key":"{key}","value":{},"#, case.json))
             }
-            _ => {
-                let read = self.handle(way, id).await.read(key).await.unwrap();
-                let entry = read.found.unwrap();
-                let has_shape = way == Way::Grpc || *read.shapes.get(&entry.key) == case.shape;
-                has_shape && entry.value == case.value
-            }
+            _ => self.handle(way, id).await.get(key).await.unwrap().as_ref() == Some(&case.value),
         }
     }
 
     async fn list(&self, way: Way, id: &str) -> Vec<Value> {
         if way == Way::Lua {
             let values: LuaTable = self.lua.load(LUA_LIST).call_async(id).await.unwrap();
-            return values.sequence_values().map(|value| from_lua(value.unwrap())).collect();
+            let mut copies = Vec::new();
+            for value in Vec::from_iter(values.sequence_values::<LuaValue>()) {
+                copies.push(self.written_back(value.unwrap()).await);
+            }
+            return copies;
         }
         let store = self.handle(way, id).await;
         let mut values = Vec::new();
@@ -155,6 +157,18 @@ impl World {
             }
             query = query.after(page.cursor);
         }
+    }
+
+    /// Returns what a script stores if it writes a value that it has read. Checks that the script sees all but the nulls.
+    async fn written_back(&self, value: LuaValue) -> Value {
+        let seen = from_lua(value.clone());
+        let problem: Option<String> =
+            self.lua.load(LUA_SET).call_async((SCRATCH_STORE, "k", value)).await.unwrap();
+        assert_eq!(problem, None);
+        let scratch = self.engine.store(SCRATCH_STORE).await.unwrap();
+        let written = scratch.get("k").await.unwrap().unwrap();
+        assert!(from_lua(self.to_lua(&written)) == seen, "the script sees another value");
+        written
     }
 
     pub async fn handle(&self, way: Way, id: &str) -> StoreHandle {
@@ -184,7 +198,7 @@ impl World {
             Value::Boolean(boolean) => return LuaValue::Boolean(*boolean),
             Value::Integer(integer) => return LuaValue::Integer(*integer),
             Value::Float(float) => return LuaValue::Number(*float),
-            Value::String(bytes) => {
+            Value::String(bytes) | Value::Bytes(bytes) => {
                 return LuaValue::String(self.lua.create_string(bytes).unwrap());
             }
             Value::Table(table) => table,
@@ -222,7 +236,7 @@ fn from_lua(value: LuaValue) -> Value {
             Value::Boolean(boolean) => TableKey::Boolean(boolean),
             Value::Integer(integer) => TableKey::Integer(integer),
             Value::Float(float) => TableKey::Float(float),
-            Value::String(bytes) => TableKey::String(bytes),
+            Value::String(bytes) | Value::Bytes(bytes) => TableKey::String(bytes),
             Value::Table(_) => panic!("a table is no key"),
         };
         copy.insert(key, from_lua(member));

@@ -1,15 +1,18 @@
-//! Tests that JSON documents come back equal through HTTP.
+//! Tests that JSON documents come back equal through HTTP and gRPC.
 
-use plimsoll::entry::Key;
+use plimsoll::entry::{Key, PutOptions, ReadPurpose};
 use plimsoll::json::payload;
+use plimsoll::server::proto;
 use plimsoll::store::Store as _;
+use plimsoll::value::Value;
 use serde_json::{Value as Json, json};
 
 use super::Served;
 use crate::conformance::documents::DOCUMENTS;
+use crate::support::shapes::without_shape;
 
 #[tokio::test]
-async fn document_comes_back_from_every_store_and_grpc_sees_its_value() {
+async fn document_comes_back_from_every_store_and_passes_through_grpc() {
     let served = Served::builtin().await;
     for id in ["app:cache", "app:records", "app:deployments", "app:sessions"] {
         let (http, grpc) = (served.http(), served.grpc_store(id).await);
@@ -20,13 +23,50 @@ async fn document_comes_back_from_every_store_and_grpc_sees_its_value() {
             assert_eq!(http.send("PUT", &entry, *document).await.status, 200);
             assert_eq!(http.get(&entry).await.json()["value"], sent, "{id}");
             assert_eq!(http.get(&entries).await.json()["items"][0]["value"], sent, "{id}");
-            let plain = grpc.entry(&Key::new("k").unwrap()).await.unwrap().unwrap().value;
-            assert_eq!(Ok(plain), payload::decode(document.as_bytes()), "{id}");
+
+            let key = Key::new("k").unwrap();
+            let value = grpc.read(&key, ReadPurpose::Get).await.unwrap().found.unwrap().value;
+            assert_eq!(Ok(&value), payload::decode(document.as_bytes()).as_ref(), "{id}");
+            grpc.put(key, value, PutOptions::default()).await.unwrap();
+            assert_eq!(http.get(&entry).await.json()["value"], sent, "{id}");
         }
 
         let reply = http.send("PUT", &entry, "null").await;
         assert_eq!(reply.status, 400);
         assert!(reply.error().message().contains("null"), "{reply:?}");
+    }
+}
+
+/// Drops the fields that the `store.proto` of 0.1.3 lacks.
+fn as_old_client_sees(value: proto::Value) -> proto::Value {
+    let all = |values: Vec<_>| values.into_iter().map(as_old_client_sees).collect();
+    let proto::Value { scalar, items, keys, values, .. } = value;
+    proto::Value { scalar, items: all(items), keys, values: all(values), ..Default::default() }
+}
+
+#[test]
+fn old_grpc_client_sees_a_document_without_its_shape() {
+    for document in DOCUMENTS {
+        let value = payload::decode(document.as_bytes()).unwrap();
+        let plain = proto::Value::from(&without_shape(&value));
+        assert_eq!(as_old_client_sees((&value).into()), plain, "{document}");
+    }
+}
+
+/// Such a client passes on the fields that it does not know, also after a change that has outdated them.
+#[test]
+fn outdated_shape_gives_way_to_the_changes_of_an_old_grpc_client() {
+    let message = |json: &str| proto::Value::from(&payload::decode(json.as_bytes()).unwrap());
+    for (read, changed) in [
+        (r#"{"a":null}"#, r#"{"a":1}"#),
+        ("[1,2,null]", "[1]"),
+        ("[1,null]", r#"{"a":1}"#),
+        ("[]", "1"),
+        (r#"{"$plimsoll":"bytes","hex":"61"}"#, "[1]"),
+    ] {
+        let proto::Value { nulls, kind, .. } = message(read);
+        let written = Value::try_from(proto::Value { nulls, kind, ..message(changed) });
+        assert_eq!(written, payload::decode(changed.as_bytes()), "{read}");
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use plimsoll::check::history::{CallResult, Observation, Request, ReturnValue};
 use plimsoll::check::search::{self, SearchResult};
 use plimsoll::check::spec::Rejection;
-use plimsoll::entry::{Condition, Entry, Key, PutOptions, Version};
+use plimsoll::entry::{Condition, Entry, Key, PutOptions, ReadPurpose, Version};
 use plimsoll::error::{Error, ErrorKind, Outcome, Result};
 use plimsoll::history::recorder::Recorder;
 use plimsoll::keyspace::Keyspace;
@@ -75,8 +75,8 @@ impl Client {
 
     async fn get(&mut self, key: Key) -> Option<Entry> {
         let call = self.begin(Request::Entry(key.clone()));
-        let read = self.attempt(async move |store| store.entry(&key).await).await;
-        self.end(call, read.and_then(|entry| entry.ok_or_else(|| Error::absent("k"))), false)
+        let read = self.attempt(async move |store| store.read(&key, ReadPurpose::Get).await).await;
+        self.end(call, read.and_then(|read| read.found.ok_or_else(|| Error::absent("k"))), false)
     }
 
     async fn put(

@@ -11,9 +11,10 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use plimsoll::clock::UnixMillis;
 use plimsoll::entry::{
     Change, Condition, Entry, Event, EventKind, Key, ListQuery, Operation, OperationResult, Page,
-    PutOptions, Version,
+    PutOptions, Read, ReadPurpose, Version,
 };
 use plimsoll::error::{Error, ErrorKind, Outcome, Result};
+use plimsoll::kv::SessionStamp;
 use plimsoll::policy::Rights;
 use plimsoll::server::proto::{self, operation, operation_result, store_client::StoreClient};
 use plimsoll::store::{
@@ -100,11 +101,11 @@ impl Store for GrpcStore {
         self.info.clone()
     }
 
-    async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
+    async fn read(&self, key: &Key, _: ReadPurpose) -> Result<Read<Option<Entry>>> {
         let request = proto::GetRequest { store: self.id(), key: key.to_string() };
         match message(self.client.clone().get(request).await) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            entry => Ok(Some(to_entry(entry?))),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Read::default()),
+            entry => Ok(Read::new(Some(to_entry(entry?)), None)),
         }
     }
 
@@ -137,7 +138,7 @@ impl Store for GrpcStore {
         Ok(message(self.client.clone().delete(request).await)?.deleted)
     }
 
-    async fn list(&self, query: &ListQuery, _: &Rights) -> Result<Page> {
+    async fn read_page(&self, query: &ListQuery, _: &Rights) -> Result<Read<Page>> {
         let request = proto::ListRequest {
             store: self.id(),
             prefix: String::from_utf8(query.prefix.clone()).unwrap(),
@@ -146,10 +147,14 @@ impl Store for GrpcStore {
         };
         let page = message(self.client.clone().list(request).await)?;
         let items = page.items.into_iter().map(to_entry).collect();
-        Ok(Page { items, cursor: page.cursor, has_more: page.has_more })
+        Ok(Read::new(Page { items, cursor: page.cursor, has_more: page.has_more }, None))
     }
 
-    async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
+    async fn transact(
+        &self,
+        _: Option<SessionStamp>,
+        operations: &[Operation],
+    ) -> Result<Vec<OperationResult>> {
         let request = proto::TransactRequest {
             store: self.id(),
             operations: operations.iter().map(encode_operation).collect(),

@@ -100,7 +100,8 @@ async fn damaged_message_succeeds_or_gets_an_error_with_a_kind() {
 #[tokio::test]
 async fn contradictory_fields_are_rejected() {
     let served = Served::memory().await;
-    let table = |keys, values| put(proto::Value { keys, values, items: vec![one()], scalar: None });
+    let table =
+        |keys, values| put(proto::Value { keys, values, items: vec![one()], ..Default::default() });
     let (two, nan) = (|| Scalar::Integer(2).into(), Scalar::Float(f64::NAN).into());
     for (request, problem) in [
         (proto::PutRequest { value: None, ..put(one()) }, "needs a value"),

@@ -12,10 +12,11 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use plimsoll::clock::UnixMillis;
 use plimsoll::entry::{
     Change, Condition, Entry, Event, Key, ListQuery, Operation, OperationResult, Page, PutOptions,
-    Version,
+    Read, ReadPurpose, Version,
 };
 use plimsoll::error::{Error, Outcome, Result};
 use plimsoll::json::payload;
+use plimsoll::kv::SessionStamp;
 use plimsoll::policy::Rights;
 use plimsoll::server::proto::InfoResponse;
 use plimsoll::store::{ChangeSource, Info, NextChange, Store, Watch, WatchQuery};
@@ -204,9 +205,10 @@ impl Store for HttpStore {
         self.info.clone()
     }
 
-    async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
+    async fn read(&self, key: &Key, _: ReadPurpose) -> Result<Read<Option<Entry>>> {
         let reply = self.http.get(&self.entry_path(key)).await;
-        (reply.status != 404).then(|| reply.parse().map(SentEntry::decode)).transpose()
+        let entry = (reply.status != 404).then(|| reply.parse().map(SentEntry::decode));
+        Ok(Read::new(entry.transpose()?, None))
     }
 
     async fn has(&self, key: &Key) -> Result<bool> {
@@ -228,15 +230,22 @@ impl Store for HttpStore {
         Ok(reply.parse::<Json>()?["deleted"].as_bool().unwrap())
     }
 
-    async fn list(&self, query: &ListQuery, _: &Rights) -> Result<Page> {
+    async fn read_page(&self, query: &ListQuery, _: &Rights) -> Result<Read<Page>> {
         let (prefix, after) = (escaped(&query.prefix), escaped(&query.after));
         let rest = format!("entries?prefix={prefix}&after={after}&limit={}", query.items_max());
         let SentPage { items, cursor, has_more } =
             self.http.get(&self.path(&rest)).await.parse()?;
-        Ok(Page { items: items.into_iter().map(SentEntry::decode).collect(), cursor, has_more })
+        Ok(Read::new(
+            Page { items: items.into_iter().map(SentEntry::decode).collect(), cursor, has_more },
+            None,
+        ))
     }
 
-    async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
+    async fn transact(
+        &self,
+        _: Option<SessionStamp>,
+        operations: &[Operation],
+    ) -> Result<Vec<OperationResult>> {
         let list: Vec<_> = operations.iter().map(encode_operation).collect();
         let body = json!({ "operations": list }).to_string();
         let reply: Json = self.http.send("POST", &self.path("transactions"), body).await.parse()?;

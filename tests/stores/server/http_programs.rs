@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver};
 
 use async_trait::async_trait;
-use plimsoll::entry::{Entry, Key, ListQuery, Page, PutOptions, Version};
+use plimsoll::entry::{Entry, Key, ListQuery, Page, PutOptions, Read, ReadPurpose, Version};
 use plimsoll::error::{Error, Outcome, Result};
 use plimsoll::limits::SERVER_REQUEST_BYTES_MAX;
 use plimsoll::policy::Rights;
@@ -246,7 +246,7 @@ impl Store for Failing {
         MemoryStore::open(MemoryOptions::default()).info()
     }
 
-    async fn entry(&self, _: &Key) -> Result<Option<Entry>> {
+    async fn read(&self, _: &Key, _: ReadPurpose) -> Result<Read<Option<Entry>>> {
         Err(Error::timeout("no answer"))
     }
 
@@ -258,7 +258,7 @@ impl Store for Failing {
         Err(self.write(key))
     }
 
-    async fn list(&self, _: &ListQuery, _: &Rights) -> Result<Page> {
+    async fn read_page(&self, _: &ListQuery, _: &Rights) -> Result<Read<Page>> {
         Err(Error::timeout("no answer"))
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use plimsoll::entry::{
-    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Version,
+    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, ReadPurpose, Version,
 };
 use plimsoll::error::{Error, ErrorKind, Outcome, Result};
 use plimsoll::kv::{SessionId, SessionStamp};
@@ -77,8 +77,8 @@ impl Store for Failing {
         MemoryStore::open(MemoryOptions::default()).info()
     }
 
-    async fn entry(&self, _: &Key) -> Result<Option<Entry>> {
-        Ok(None)
+    async fn read(&self, _: &Key, _: ReadPurpose) -> Result<Read<Option<Entry>>> {
+        Ok(Read::default())
     }
 
     async fn put(&self, key: Key, _: Value, _: PutOptions) -> Result<Entry> {
@@ -89,24 +89,20 @@ impl Store for Failing {
         self.write(key).await
     }
 
-    async fn list(&self, _: &ListQuery, _: &Rights) -> Result<Page> {
+    async fn read_page(&self, _: &ListQuery, _: &Rights) -> Result<Read<Page>> {
         Err(Error::internal("no test lists this store"))
     }
 
-    async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
+    async fn transact(
+        &self,
+        _: Option<SessionStamp>,
+        operations: &[Operation],
+    ) -> Result<Vec<OperationResult>> {
         self.write(operations[0].key()).await
     }
 
     async fn open_session(&self) -> Result<SessionId> {
         Ok(SessionId { epoch: 1, index: 1 })
-    }
-
-    async fn transact_once(
-        &self,
-        _: SessionStamp,
-        operations: &[Operation],
-    ) -> Result<Vec<OperationResult>> {
-        self.transact(operations).await
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use plimsoll::client::{Client, ClientOptions};
 use plimsoll::cluster::{ClusterAccess, ClusterSession};
-use plimsoll::entry::{Condition, Key, ListQuery, PutOptions, Version};
+use plimsoll::entry::{Condition, Key, ListQuery, PutOptions, ReadPurpose, Version};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::policy::Rights;
 use plimsoll::protocol::Phase;
@@ -52,14 +52,15 @@ impl Link {
     }
 
     pub async fn get(&self, key: &str) -> Result<usize, String> {
-        let entry = self.store.entry(&parse(key)?).await.map_err(words)?;
+        let entry = self.store.read(&parse(key)?, ReadPurpose::Get).await.map_err(words)?.found;
         let entry = entry.ok_or("the key is absent")?;
         Ok(entry.value.as_bytes().map_or(0, <[u8]>::len))
     }
 
     pub async fn list(&self, prefix: &str, limit: usize) -> Result<usize, String> {
         let query = ListQuery::new().prefix(prefix).limit(limit);
-        let page = self.store.list(&query, &Rights::unrestricted()).await.map_err(words)?;
+        let page =
+            self.store.read_page(&query, &Rights::unrestricted()).await.map_err(words)?.found;
         Ok(page.items.len())
     }
 

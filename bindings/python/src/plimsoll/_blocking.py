@@ -200,7 +200,7 @@ class Store:
 
     def resolve(self, error: Error) -> Any:
         """Finishes a write to a Raft store whose outcome is unknown, at most once, and returns its result."""
-        return self._store.current().resolve(error.outcome == "unknown", error.details.get("operation"), error._shapes).wait()
+        return self._store.current().resolve(error.outcome == "unknown", error.details.get("operation")).wait()
 
     def watch(self, prefix: str = "", *, after: str | None = None) -> Watch:
         """Returns the changes of the keys with a prefix, from now on or after a position."""

@@ -10,7 +10,6 @@ class Error(Exception):
     retryable: bool
     """True if a retry can succeed, and can't apply a write twice."""
     details: dict[str, Any]
-    _shapes: object = None
 
     def __init__(self, message: str, retryable: bool = False, details: dict[str, Any] | None = None) -> None:
         super().__init__(message)
@@ -22,7 +21,7 @@ class Error(Exception):
             cls.kind = cls.__name__
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), self.args, {name: value for name, value in vars(self).items() if name != "_shapes"}
+        return type(self), self.args, vars(self)
 
     @property
     def outcome(self) -> Literal["none", "unknown"] | None:

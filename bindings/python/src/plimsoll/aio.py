@@ -282,7 +282,7 @@ class Store:
 
     async def resolve(self, error: Error) -> Any:
         store = await self._current()
-        return await _finish(store.resolve(error.outcome == "unknown", error.details.get("operation"), error._shapes))
+        return await _finish(store.resolve(error.outcome == "unknown", error.details.get("operation")))
 
     def watch(self, prefix: str = "", *, after: str | None = None) -> _Opening[Watch]:
         """Like `plimsoll.Store.watch`. Use it with `await` or `async with`."""

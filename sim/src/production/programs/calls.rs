@@ -4,9 +4,7 @@ use madsim::time::{sleep, timeout};
 use plimsoll::check::history::{CallResult, Observation, Request, ReturnValue};
 use plimsoll::check::spec::Rejection;
 use plimsoll::clock::UnixMillis;
-use plimsoll::entry::Shapes;
 use plimsoll::raft::RequestId;
-use plimsoll::value::Shape;
 use plimsoll::{
     Condition, Entry, Error, Operation, OperationResult, Outcome, PutOptions, ResolvedWrite,
     Result, StoreHandle, Ttl, Value,
@@ -133,13 +131,11 @@ impl Program {
         request: &Request,
     ) -> Result<ReturnValue> {
         let (method, condition) = match request {
-            Request::Put(put) => (self.pick(&["put", "put_as", "put_shaped"]), put.condition),
+            Request::Put(put) => (self.pick(&["put", "put_as"]), put.condition),
             Request::Delete(it) => {
                 ("delete", it.if_version.map_or(Condition::None, Condition::Version))
             }
-            Request::Transact(it) => {
-                (self.pick(&["transact", "transact_shaped"]), it[0].condition())
-            }
+            Request::Transact(it) => ("transact", it[0].condition()),
             _ => unreachable!("the request is a write"),
         };
         let option = match condition {
@@ -235,18 +231,16 @@ async fn send(store: &StoreHandle, method: &str, request: &Request) -> Result<Re
             let (key, value) = (put.key.as_str(), Value::clone(&put.value));
             let options = PutOptions { ttl: put.ttl, condition: put.condition };
             ResolvedWrite::Put(match method {
-                "put" => store.put(key, value, options).await?,
                 "put_as" => store.put_as(key, &value, options).await?,
-                _ => store.put_shaped(key, value, &Shape::Implied, options).await?,
+                _ => store.put(key, value, options).await?,
             })
         }
         Request::Delete(it) => {
             ResolvedWrite::Deleted(store.delete(it.key.as_str(), it.if_version).await?)
         }
-        Request::Transact(operations) => ResolvedWrite::Transacted(match method {
-            "transact" => store.transact(operations).await?,
-            _ => store.transact_shaped(operations, &Shapes::default()).await?,
-        }),
+        Request::Transact(operations) => {
+            ResolvedWrite::Transacted(store.transact(operations).await?)
+        }
         _ => unreachable!("the request is a write"),
     })
 }

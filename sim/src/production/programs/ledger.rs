@@ -49,8 +49,11 @@ pub(super) struct Ledger {
 pub(super) struct PutId(u128);
 
 impl PutId {
+    /// Ignores the nulls of a table, which an update takes over from the old value.
     pub fn of(value: &Value) -> Self {
-        Self(xxh3_128(format!("{value:?}").as_bytes()))
+        let members = value.as_table().map(|table| Vec::from_iter(table.non_array_pairs()));
+        let text = members.map_or_else(|| format!("{value:?}"), |members| format!("{members:?}"));
+        Self(xxh3_128(text.as_bytes()))
     }
 }
 

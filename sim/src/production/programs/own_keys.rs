@@ -3,12 +3,10 @@
 //! The writes of such a key have a known order, so all calls share one check: a key shows the last
 //! acknowledged write, a later one, or one whose outcome is unknown.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use madsim::time::sleep;
-use plimsoll::entry::Shapes;
-use plimsoll::value::Shape;
 use plimsoll::{
     Entry, Error, Key, ListQuery, Operation, PutOptions, Result, StoreHandle, Table, Ttl,
     UpdateOptions, Value,
@@ -27,6 +25,9 @@ use crate::promises::{FULL_STORE_LIVES, REPLICA_KEEPS_WRITES, WRITES_ARE_READ};
 
 /// Numbers of the keys of each seat.
 const KEYS: [usize; 3] = [0, 1, 2];
+
+/// Field that is null in some values.
+const NULL_FIELD: &str = "none";
 
 /// One call, and what was known at its start.
 struct Request<'a> {
@@ -75,7 +76,7 @@ impl<'a> Request<'a> {
         let (method, options) = program.pick(calls);
         let (option, computers) = (program.pick(options), &program.shared.computers);
         let keys = match method {
-            "list" | "read_page" | "items" | "transact" | "transact_shaped" => KEYS.to_vec(),
+            "list" | "read_page" | "items" | "transact" => KEYS.to_vec(),
             "get_many" | "set_many" | "delete_many" => {
                 [(); 4].map(|()| program.pick(&KEYS)).to_vec()
             }
@@ -151,13 +152,9 @@ impl<'a> Request<'a> {
             "ttl" => Ttl::from_ms(ttl_ms).expect("the ttl is short"),
             _ => Some(Ttl::until(today.after(ttl_ms), today)),
         };
-        let shape = match self.method.ends_with("shaped") {
-            true => Shape::Map(BTreeMap::from([("none".into(), Shape::Null)])),
-            false => Shape::Implied,
-        };
         let (positions, values): (Vec<_>, Vec<_>) =
-            self.keys.iter().map(|key| self.add_write(*key, &shape, ttl)).unzip();
-        let call = self.call_to_write(&values, &shape, ttl);
+            self.keys.iter().map(|key| self.add_write(*key, ttl)).unzip();
+        let call = self.call_to_write(&values, ttl);
         let mut result = match self.method {
             "set_many" | "delete_many" | "update" | "update_as" => {
                 program.in_steps(&self.name(), call).await
@@ -194,10 +191,19 @@ impl<'a> Request<'a> {
         }
     }
 
+    /// Returns true if the value passes through a type, which has no nulls.
+    fn is_typed(&self) -> bool {
+        self.method.ends_with("_as")
+    }
+
     /// Records a write of a new value. Returns its position among those of the key, and the value.
-    fn add_write(&self, key: usize, shape: &Shape, ttl: Option<Ttl>) -> (usize, Value) {
+    fn add_write(&self, key: usize, ttl: Option<Ttl>) -> (usize, Value) {
         let (mut state, mut table) = (self.program.shared.lock(), Table::new());
-        table.insert("number", state.next_number().cast_signed());
+        let number = state.next_number();
+        table.insert("number", number.cast_signed());
+        if number % 2 == 0 && !self.is_typed() && self.method != "update" {
+            table.insert_null(NULL_FIELD);
+        }
         let (value, request) = (Value::Table(table), self.number);
         let (ttl_ms, is_dated) = (ttl.map(Ttl::as_ms), self.option == "deadline");
         *state.ledger.put(&value) =
@@ -208,29 +214,33 @@ impl<'a> Request<'a> {
             request,
             value: is_put.then(|| value.clone()),
             put: is_put.then(|| PutId::of(&value)),
-            shape: shape.clone(),
             has_happened: None,
             node: self.node,
         });
         (writes.len() - 1, value)
     }
 
-    async fn call_to_write(&self, values: &[Value], shape: &Shape, ttl: Option<Ttl>) -> Result<()> {
+    async fn call_to_write(&self, values: &[Value], ttl: Option<Ttl>) -> Result<()> {
         let (store, keys, value) = (self.store, self.key_names(), values[0].clone());
         let (key, options) = (&keys[0], PutOptions { ttl, ..PutOptions::default() });
-        let (mut operations, mut shapes) = (Vec::new(), Shapes::default());
+        let mut operations = Vec::new();
         for (key, value) in keys.iter().zip(values) {
             let key = Key::new(key)?;
-            shapes.insert(&key, shape.clone());
             operations.push(Operation::Put { key, value: value.clone(), options });
         }
         let retries = UpdateOptions::default().ttl(ttl).timeout(10 * SECOND);
         let change = |old: Option<Value>| {
-            // The new value takes the shape of the old one.
+            // The new value takes the null of the old one.
             let mut state = self.program.shared.lock();
             let writes = state.own_writes.entry((self.kind, self.owner, self.keys[0])).or_default();
-            let kept = writes.iter().find(|it| it.value == old).map(|it| it.shape.clone());
-            writes.last_mut().expect("the write is recorded").shape = kept.unwrap_or_default();
+            let old_put = old.as_ref().map(PutId::of);
+            let old_write = writes.iter().find(|write| write.put == old_put);
+            let old = old_write.and_then(|write| write.value.as_ref()?.as_table());
+            let mut new = values[0].as_table().expect("the value is a table").clone();
+            if old.is_some_and(|old| old.is_null(NULL_FIELD)) {
+                new.insert_null(NULL_FIELD);
+            }
+            writes.last_mut().expect("the write is recorded").value = Some(new.into());
             Ok(values[0].clone())
         };
         match self.method {
@@ -241,11 +251,9 @@ impl<'a> Request<'a> {
             }
             "put" => _ = store.put(key, value, options).await?,
             "put_as" => _ = store.put_as(key, &value, options).await?,
-            "put_shaped" => _ = store.put_shaped(key, value, shape, options).await?,
             "delete" => self.check_count(store.delete(key, None).await?.into()),
             "delete_many" => self.check_count(store.delete_many(&keys).await?),
             "transact" => _ = store.transact(&operations).await?,
-            "transact_shaped" => _ = store.transact_shaped(&operations, &shapes).await?,
             "update" => _ = store.update(key, retries, change).await?,
             "update_as" => _ = store.update_as(key, retries, change).await?,
             method => unreachable!("{method} is no write"),
@@ -270,27 +278,27 @@ impl<'a> Request<'a> {
             _ => query,
         };
         match self.method {
-            "get" => self.check_value(key, store.get(name).await?.as_ref(), None),
-            "get_as" => self.check_value(key, store.get_as(name).await?.as_ref(), None),
-            "entry" => self.check_entry(key, store.entry(name).await?.as_ref(), None),
-            "entry_as" => self.check_entry(key, store.entry_as(name).await?.as_ref(), None),
+            "get" => self.check_value(key, store.get(name).await?.as_ref()),
+            "get_as" => self.check_value(key, store.get_as(name).await?.as_ref()),
+            "entry" => self.check_entry(key, store.entry(name).await?.as_ref()),
+            "entry_as" => self.check_entry(key, store.entry_as(name).await?.as_ref()),
             "has" => self.check_count(store.has(name).await?.into()),
             "read" => {
                 let read = store.read(name).await?;
-                self.check_entry(key, read.found.as_ref(), Some(&read.shapes));
+                self.check_entry(key, read.found.as_ref());
             }
             "get_many" => {
                 let entries = store.get_many(&names).await?;
                 (0..names.len())
-                    .for_each(|at| self.check_entry(self.keys[at], entries[at].as_ref(), None));
+                    .for_each(|at| self.check_entry(self.keys[at], entries[at].as_ref()));
             }
             "list" => {
                 let page = store.list(&query).await?;
-                self.check_page(&page.items, page.has_more, None);
+                self.check_page(&page.items, page.has_more);
             }
             "read_page" => {
                 let read = store.read_page(&query).await?;
-                self.check_page(&read.found.items, read.found.has_more, Some(&read.shapes));
+                self.check_page(&read.found.items, read.found.has_more);
             }
             method => unreachable!("{method} is no read"),
         }
@@ -309,11 +317,11 @@ impl<'a> Request<'a> {
                 Err(error) => self.end(&Err(error)),
             }
         }
-        self.check_page(&found, false, None);
+        self.check_page(&found, false);
         Ok(())
     }
 
-    fn check_page(&self, mut rest: &[Entry], has_more: bool, shapes: Option<&Shapes>) {
+    fn check_page(&self, mut rest: &[Entry], has_more: bool) {
         for (key, name) in self.key_names().iter().enumerate().skip((self.option == "after").into())
         {
             if rest.is_empty() && has_more && self.option == "limit" {
@@ -321,30 +329,30 @@ impl<'a> Request<'a> {
             }
             let entry = rest.first().filter(|it| it.key.as_str() == name);
             rest = &rest[entry.iter().len()..];
-            self.check_entry(key, entry, shapes);
+            self.check_entry(key, entry);
         }
         if let Some(entry) = rest.first() {
             self.fail(&format!("lists {} out of order", entry.key));
         }
     }
 
-    fn check_entry(&self, key: usize, entry: Option<&Entry>, shapes: Option<&Shapes>) {
-        let shape = entry.zip(shapes).map(|(entry, shapes)| shapes.get(&entry.key));
-        self.check_value(key, entry.map(|it| &it.value), shape);
+    fn check_entry(&self, key: usize, entry: Option<&Entry>) {
+        self.check_value(key, entry.map(|it| &it.value));
         if let Some(entry) = entry.filter(|_| !self.is_disordered()) {
             self.program.check_deadline(&self.name(), entry);
         }
     }
 
-    fn check_value(&self, key: usize, value: Option<&Value>, shape: Option<&Shape>) {
+    fn check_value(&self, key: usize, value: Option<&Value>) {
         let allowed = self.allowed(key);
-        if !allowed
-            .iter()
-            .any(|it| it.1.as_ref() == value && shape.is_none_or(|shape| *shape == it.2))
-        {
-            let (request, expected, its_shape) = allowed.last().expect("a key has some state");
+        let is_found = |expected: &Option<Value>| match self.is_typed() {
+            true => expected.as_ref().map(PutId::of) == value.map(PutId::of),
+            false => expected.as_ref() == value,
+        };
+        if !allowed.iter().any(|(_, expected)| is_found(expected)) {
+            let (request, expected) = allowed.last().expect("a key has some state");
             self.fail(&format!(
-                "finds {value:?} with the shape {shape:?} in key {key}, where request {request} has left {expected:?} with {its_shape:?}"
+                "finds {value:?} in key {key}, where request {request} has left {expected:?}"
             ));
         }
     }
@@ -363,7 +371,7 @@ impl<'a> Request<'a> {
     }
 
     /// Returns the states in which this call may find a key, each with the request that has left it.
-    fn allowed(&self, key: usize) -> Vec<(u64, Option<Value>, Shape)> {
+    fn allowed(&self, key: usize) -> Vec<(u64, Option<Value>)> {
         let (program, is_disordered) = (self.program, self.is_disordered());
         let (computers, mut state) = (&program.shared.computers, program.shared.lock());
         let is_local =
@@ -388,10 +396,10 @@ impl<'a> Request<'a> {
                 let deadline = write.put.and_then(|id| state.ledger.deadline_ms(id, now_ms));
                 let [earliest, latest] = deadline.unwrap_or([u64::MAX; 2]);
                 if earliest <= now_ms {
-                    allowed.push((write.request, None, Shape::Implied));
+                    allowed.push((write.request, None));
                 }
                 if self.start_ms <= latest || may_be_late {
-                    allowed.push((write.request, write.value.clone(), write.shape.clone()));
+                    allowed.push((write.request, write.value.clone()));
                 }
             }
         }

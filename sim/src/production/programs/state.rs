@@ -10,7 +10,6 @@ use plimsoll::kv::Write;
 use plimsoll::node::NodeObserver;
 use plimsoll::raft::steps::Event;
 use plimsoll::raft::{Body, ClusterId, Envelope, RaftId, StateChange};
-use plimsoll::value::Shape;
 use plimsoll::{Lock, Value};
 use tokio::sync::oneshot;
 
@@ -64,7 +63,6 @@ pub(super) struct OwnWrite {
     pub value: Option<Value>,
     /// Id of the value in the ledger. Each read looks up many writes, so it is computed only once.
     pub put: Option<PutId>,
-    pub shape: Shape,
     /// None while the outcome is unknown.
     pub has_happened: Option<bool>,
     /// Number of the node that served the folder when the write began.

@@ -14,7 +14,6 @@ use plimsoll::cluster::{ClusterAccess, ClusterSession};
 use plimsoll::kv::{Action, Command, QualifiedKey};
 use plimsoll::limits::RAFT_LAG_TOLERANCE_MS;
 use plimsoll::store::{RaftStore, UpdateOptions};
-use plimsoll::value::Shape;
 use plimsoll::{Error, Key, Result, StoreHandle, Ttl};
 use tokio::sync::oneshot;
 
@@ -119,7 +118,7 @@ impl Writer {
         loop {
             update.read().await?;
             sleep(duration).await;
-            if update.write(true.into(), &Shape::Implied).await?.is_some() {
+            if update.write(true.into()).await?.is_some() {
                 return self.deadline_of("kept").await;
             }
         }

@@ -7,7 +7,7 @@ use plimsoll::clock::UnixMillis;
 use plimsoll::entry::Ttl;
 use plimsoll::kv::{Action, NEWEST_FORMAT, Write};
 use plimsoll::raft::Request;
-use plimsoll::value::{Encoded, Shape};
+use plimsoll::value::{Encoded, Value};
 
 use super::RaftPart;
 use crate::rng::Rng;
@@ -31,7 +31,8 @@ impl RaftPart<'_> {
         };
         for write in writes {
             if let Write::Put { value, .. } = write
-                && let Ok(shaped) = Encoded::with_shape(&value.decode(), &Shape::Bytes)
+                && let Value::String(text) = value.decode()
+                && let Ok(shaped) = Encoded::new(&Value::Bytes(text))
             {
                 *value = shaped;
             }

@@ -19,7 +19,7 @@ use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
 use crate::core::types::value::builder::{Member, Slot, TableBuilder, UnsortedMembers};
 use crate::core::types::value::encoding::too_large;
-use crate::core::types::value::{Shape, TableKey, Value};
+use crate::core::types::value::{TableKey, Value};
 use crate::core::types::value_types::view::Scalar;
 
 /// Bytes that the tags of all open objects can add to the count. The encoding has no tags.
@@ -34,8 +34,8 @@ pub(super) enum Source<'a> {
     Write(&'a [Bytes]),
 }
 
-/// Returns the value of a payload and its shape, both packed.
-pub(super) fn parse(payload: &[u8], source: Source<'_>) -> Result<(Value, Shape)> {
+/// Returns the packed value of a payload.
+pub(super) fn parse(payload: &[u8], source: Source<'_>) -> Result<Value> {
     let context = Context { source, excess: Cell::new(None) };
     let mut slot = Slot::default();
     let root = Parser { context: &context, depth: 0, counted: 0, slot: &mut slot };

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::core::types::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
-use crate::core::types::value::{Encoded, TableKey};
+use crate::core::types::value::{Encoded, Table, TableKey};
 
 fn json(value: &Value) -> String {
     String::from_utf8(encode(value).expect("within the limits")).expect("JSON is UTF-8")
@@ -13,6 +13,12 @@ fn json(value: &Value) -> String {
 
 fn read(payload: &str) -> Value {
     decode(payload.as_bytes()).unwrap_or_else(|error| panic!("{payload}: {error}"))
+}
+
+fn with_null(key: TableKey, value: Value) -> Value {
+    let mut table = value.as_table().unwrap().clone();
+    table.insert_null(key);
+    table.into()
 }
 
 fn table(pairs: impl IntoIterator<Item = (TableKey, Value)>) -> Value {
@@ -81,7 +87,7 @@ fn jsonb_payload_format_does_not_change() {
     ] {
         let json = encode_jsonb(&value).expect("within the limits");
         assert_eq!(std::str::from_utf8(&json), Ok(payload));
-        assert_eq!(read(payload), value);
+        assert_eq!(decode_jsonb(&json), Ok(value));
     }
 }
 
@@ -89,7 +95,7 @@ fn jsonb_payload_format_does_not_change() {
 fn plain_json_of_other_programs_is_readable() {
     let key = TableKey::from;
     for (payload, value) in [
-        (" [ ] ", Value::table()),
+        (" [ ] ", Table::list().into()),
         ("1.50", 1.5.into()),
         ("1E2", 100.0.into()),
         ("-0", (-0.0).into()),
@@ -98,15 +104,15 @@ fn plain_json_of_other_programs_is_readable() {
         ("123456789012345678901234567890", 123_456_789_012_345_678_901_234_567_890.0.into()),
         (r#""\u00e9\ud83d\ude00""#, "é\u{1f600}".into()),
         (r#"{"a":1,"a":2}"#, table([(key("a"), 2.into())])),
-        (r#"{"a":1,"a":null}"#, Value::table()),
-        (r#"{"a":null,"b":1}"#, table([(key("b"), 1.into())])),
-        (r#"{"$plimsoll":null,"b":1}"#, table([(key("b"), 1.into())])),
-        ("[1,null,3]", table([(1.into(), 1.into()), (3.into(), 3.into())])),
-        ("[null]", Value::table()),
+        (r#"{"a":1,"a":null}"#, with_null(key("a"), table([]))),
+        (r#"{"a":null,"b":1}"#, with_null(key("a"), table([(key("b"), 1.into())]))),
+        (r#"{"$plimsoll":null,"b":1}"#, with_null(key(TYPE_TAG), table([(key("b"), 1.into())]))),
+        ("[1,null,3]", with_null(2.into(), table([(1.into(), 1.into()), (3.into(), 3.into())]))),
+        ("[null]", with_null(1.into(), table([]))),
         (r#"{"1":"a"}"#, table([(key("1"), "a".into())])),
         (r#"{"i:1":2,"i:01":3}"#, table([(key("i:1"), 2.into()), (key("i:01"), 3.into())])),
         // This is a table with an integer key, which plain JSON can't represent.
-        (r#"{"i:1":2,"$plimsoll":"table"}"#, table([(1.into(), 2.into())])),
+        (r#"{"i:2":2,"$plimsoll":"table"}"#, table([(2.into(), 2.into())])),
     ] {
         assert_eq!(read(payload), value, "{payload}");
     }
@@ -188,8 +194,8 @@ fn parser_stops_soon_after_the_limit() {
 #[test]
 fn row_may_have_a_shape_beyond_the_limit() {
     let row = format!("[{}1]", "null,".repeat(300_000));
-    let (value, shape) = decode_column(row.as_bytes(), JsonColumn::Text).unwrap();
-    assert_eq!(encode_shaped(&value, &shape).unwrap(), row.as_bytes());
+    let value = decode_column(row.as_bytes(), JsonColumn::Text).unwrap();
+    assert_eq!(encode(&value).unwrap(), row.as_bytes());
 }
 
 #[test]
@@ -208,7 +214,7 @@ fn count_admits_every_tagged_form_up_to_the_last_byte() {
         assert_eq!(Encoded::new(&largest).unwrap().len(), VALUE_BYTES_MAX);
 
         let payload = json(&largest);
-        assert_eq!(decode_attached(&payload, &[]).unwrap().0, largest);
+        assert_eq!(decode_attached(&payload, &[]).unwrap(), largest);
         let one_byte_more = payload.replacen(r#""hex":""#, r#""hex":"ff"#, 1);
         assert!(decode(one_byte_more.as_bytes()).unwrap_err().message().contains("too large"));
     }
@@ -288,8 +294,8 @@ proptest! {
 
     #[test]
     fn every_value_round_trips(value in any_value()) {
-        for payload in [encode(&value), encode_jsonb(&value)] {
-            let parsed = decode(&payload.expect("small")).unwrap();
+        for parsed in [decode(&encode(&value).unwrap()), decode_jsonb(&encode_jsonb(&value).unwrap())] {
+            let parsed = parsed.unwrap();
             // The parser writes the same bytes as the encoder of trees.
             prop_assert_eq!(Encoded::new(&parsed), Encoded::new(&value));
             prop_assert_eq!(&parsed, &value);
@@ -299,16 +305,16 @@ proptest! {
     #[test]
     fn every_document_comes_back_equal(document in any_document()) {
         prop_assume!(!document.is_null());
-        let (value, shape) = decode_shaped(document.to_string().as_bytes()).unwrap();
-        let stored = Encoded::with_shape(&value, &shape).unwrap();
+        let value = decode(document.to_string().as_bytes()).unwrap();
+        let stored = Encoded::new(&value).unwrap();
         let stored = Encoded::from_bytes(stored.as_bytes().clone()).unwrap();
-        let text = encode_shaped(&stored.decode(), &stored.shape()).unwrap();
+        let text = encode(&stored.decode()).unwrap();
         prop_assert_eq!(serde_json::from_slice::<serde_json::Value>(&text).unwrap(), document);
 
-        let jsonb = encode_shaped_jsonb(&value, &shape).unwrap();
-        let (from_jsonb, packed_shape) = decode_column(&jsonb, JsonColumn::Jsonb).unwrap();
-        prop_assert_eq!(Encoded::with_shape(&from_jsonb, &packed_shape), Ok(stored));
-        prop_assert_eq!((from_jsonb, packed_shape.into_unpacked()), (value, shape));
+        let jsonb = encode_jsonb(&value).unwrap();
+        let from_jsonb = decode_jsonb(&jsonb).unwrap();
+        prop_assert_eq!(Encoded::new(&from_jsonb), Ok(stored));
+        prop_assert_eq!(from_jsonb, value);
     }
 
     #[test]

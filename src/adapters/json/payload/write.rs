@@ -7,19 +7,15 @@ use bytes::Bytes;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
 use super::{BINARY_MARK, JsonColumn, TYPE_TAG, to_hex};
-use crate::core::types::codec::Writer;
 use crate::core::types::error::Result;
+use crate::core::types::value::Value;
 use crate::core::types::value::document::{Document, members};
-use crate::core::types::value::encoding::encode_shape;
-use crate::core::types::value::shape::{Parts, ShapeView};
-use crate::core::types::value::{Encoded, Shape, Value};
+use crate::core::types::value_types::shape::{ShapeView, SplitEncoding};
 use crate::core::types::value_types::view::{Scalar, TableView, View};
 
-/// A value and its shape that have passed all checks. Serializing it gives the payload.
+/// A value that has passed all checks. Serializing it gives the payload.
 pub(crate) struct Payload<'a> {
-    value: Encoded,
-    /// Encoding of the shape. It may have any size, because another program can have written the row.
-    shape: Writer,
+    encoding: SplitEncoding,
     pub(super) column: JsonColumn,
     /// List that takes the bytes of the value, instead of the JSON.
     pub(super) attachments: Option<&'a RefCell<Vec<Bytes>>>,
@@ -29,28 +25,21 @@ impl Payload<'_> {
     /// Prepares a value for a column of text.
     ///
     /// # Errors
-    /// `INVALID` if the value is over a limit, or the shape does not fit it.
-    pub fn new(value: &Value, shape: &Shape) -> Result<Self> {
-        let encoded = Encoded::new(value)?;
-        let mut encoded_shape = Writer::new();
-        encode_shape(&mut encoded_shape, &shape.checked(value)?);
-        Ok(Self {
-            value: encoded,
-            shape: encoded_shape,
-            column: JsonColumn::Text,
-            attachments: None,
-        })
+    /// `INVALID` if the value is over a limit.
+    pub fn new(value: &Value) -> Result<Self> {
+        let encoding = SplitEncoding::new(value)?;
+        Ok(Self { encoding, column: JsonColumn::Text, attachments: None })
     }
 
     /// Returns the size of a buffer that most payloads fit into.
     pub(super) const fn size_hint(&self) -> usize {
-        self.value.len() * 2
+        self.encoding.size() * 2
     }
 }
 
 impl Serialize for Payload<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let document = Document::new(self.value.as_bytes(), self.shape.as_slice());
+        let document = Document::new(&self.encoding.value, &self.encoding.shape);
         Json { document, payload: self }.serialize(serializer)
     }
 }
@@ -68,11 +57,7 @@ impl<'a> Json<'a> {
         serializer: S,
         table: TableView<'a>,
     ) -> Result<S::Ok, S::Error> {
-        let (is_list, parts) = match self.document.shape {
-            ShapeView::List(parts) => (true, parts),
-            ShapeView::Map(parts) => (false, parts),
-            _ => (table.implies_list(), Parts::default()),
-        };
+        let (is_list, parts) = self.document.shape.of_table(table);
         let children =
             || members(table, parts).map(|(key, document)| (key, Self { document, ..self }));
         if is_list {
@@ -117,7 +102,7 @@ impl<'a> Json<'a> {
         object.serialize_entry(TYPE_TAG, "bytes")?;
         if let Some(attachments) = self.payload.attachments {
             object.serialize_entry("at", &attachments.borrow().len())?;
-            attachments.borrow_mut().push(self.payload.value.as_bytes().slice_ref(bytes));
+            attachments.borrow_mut().push(self.payload.encoding.value.slice_ref(bytes));
             return object.end();
         }
         object.serialize_entry("hex", &to_hex(bytes))?;

@@ -70,13 +70,13 @@ use super::schema::Versions;
 use super::schema::{Dialect, TableNames, is_schema_mismatch};
 use super::versions::{Decision, Transaction, empty_counter};
 use super::{Identifier, TableOptions, payload, to_bigint};
-use crate::adapters::sql::row::Purpose;
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::ReadPurpose;
 use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read, Ttl};
 use crate::core::types::error::{Error, Outcome, Result};
 use crate::core::types::limits::{POSTGRES_ACCESSES_MAX, REMOVALS_MAX};
-use crate::core::types::value::{Shape, Value};
+use crate::core::types::value::Value;
 
 pub use options::{Password, PoolOptions, PostgresOptions, RootCertificates, SslMode, TIMEOUT_MAX};
 
@@ -302,11 +302,7 @@ impl PostgresTable {
         self.info().is_durable
     }
 
-    pub(super) async fn entry(
-        &self,
-        key: &Key,
-        purpose: Purpose,
-    ) -> Result<Option<(Entry, Shape)>> {
+    pub(super) async fn entry(&self, key: &Key, purpose: ReadPurpose) -> Result<Option<Entry>> {
         let build_query = |table: &TableInfo| {
             Ok(Query::read(table.statements.entry.clone(), key_and_clock(table, key, None)?))
         };
@@ -326,12 +322,11 @@ impl PostgresTable {
         &self,
         key: &Key,
         value: &Value,
-        shape: &Shape,
         ttl: Option<Ttl>,
     ) -> Result<Option<UnixMillis>> {
         let build_query = |table: &TableInfo| {
             table.check_key(key)?;
-            let payload = Box::new(encode(value, shape, table.payload_type)?);
+            let payload = Box::new(encode(value, table.payload_type)?);
             let mut parameters: Vec<Parameter> = vec![Box::new(key.to_string()), payload];
             let Some(ttl) = ttl else {
                 return Ok(Query::write(table.statements.upsert.clone(), parameters));
@@ -367,7 +362,7 @@ impl PostgresTable {
                 transaction: Arc::clone(&transaction),
                 payloads: transaction.payloads(
                     |key| table.check_key(key),
-                    |value, shape| encode(value, shape, table.payload_type),
+                    |value| encode(value, table.payload_type),
                 )?,
                 names: table.names.clone(),
                 payload_type: table.payload_type,
@@ -489,11 +484,9 @@ fn key_and_clock(table: &TableInfo, key: &Key, time: Option<UnixMillis>) -> Resu
 }
 
 /// Converts a value to the JSON that the payload column needs.
-fn encode(value: &Value, shape: &Shape, payload_type: PayloadType) -> Result<Vec<u8>> {
+fn encode(value: &Value, payload_type: PayloadType) -> Result<Vec<u8>> {
     match payload_type {
-        PayloadType::Bytes | PayloadType::Text | PayloadType::Json => {
-            payload::encode_shaped(value, shape)
-        }
-        PayloadType::Jsonb => payload::encode_shaped_jsonb(value, shape),
+        PayloadType::Bytes | PayloadType::Text | PayloadType::Json => payload::encode(value),
+        PayloadType::Jsonb => payload::encode_jsonb(value),
     }
 }

@@ -12,23 +12,23 @@ use super::describe::TableInfo;
 use super::scan::Scan;
 use super::statements::{PAGE_PAYLOADS_BYTES_MAX, PayloadType, end_of};
 use crate::adapters::sql::range::KeyRange;
-use crate::adapters::sql::row::{self, Purpose};
+use crate::adapters::sql::row;
 use crate::adapters::sql::versions::to_version;
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::ReadPurpose;
 use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read};
 use crate::core::types::error::{Error, Result};
 use crate::core::types::footprint::PageRoom;
 use crate::core::types::limits::{PAGE_BYTES_MAX, PAYLOAD_BYTES_MAX};
-use crate::core::types::value::Shape;
 
 /// Returns the entry of a key, or None if there is no row.
 pub(super) fn to_entry(
     table: &TableInfo,
     key: &Key,
     rows: &[Row],
-    purpose: Purpose,
-) -> Result<Option<(Entry, Shape)>> {
+    purpose: ReadPurpose,
+) -> Result<Option<Entry>> {
     rows.first().map(|row| entry_at(table, key.clone(), row, 0, purpose)).transpose()
 }
 
@@ -85,7 +85,7 @@ pub(super) fn to_page(table: &TableInfo, query: &ListQuery, rows: &[Row]) -> Res
             break;
         }
         let key = Key::new(column(row, KEY_COLUMN)?)?;
-        let entry = entry_at(table, key, row, PAYLOAD_COLUMN, Purpose::Read)?;
+        let entry = entry_at(table, key, row, PAYLOAD_COLUMN, ReadPurpose::Get)?;
         room.take(&entry);
         page_bytes += row::add_to_page(&table.names, &mut page, entry)?;
     }
@@ -100,8 +100,8 @@ fn entry_at(
     key: Key,
     row: &Row,
     index: usize,
-    purpose: Purpose,
-) -> Result<(Entry, Shape)> {
+    purpose: ReadPurpose,
+) -> Result<Entry> {
     let kind = table.payload_type.json_column();
     let value = match read_payload(table.payload_type, row, index)? {
         Some(payload) => row::decode(payload, kind, purpose),

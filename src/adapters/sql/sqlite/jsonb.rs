@@ -12,10 +12,11 @@
 use rusqlite::Connection;
 
 use crate::adapters::json::payload::{self, JsonColumn};
-use crate::adapters::sql::row::{self, Purpose};
+use crate::adapters::sql::row;
+use crate::core::types::entry::ReadPurpose;
 use crate::core::types::error::{ErrorKind, Result};
 use crate::core::types::limits::PAYLOAD_BYTES_MAX;
-use crate::core::types::value::{Shape, Value};
+use crate::core::types::value::Value;
 
 /// Appends a space to JSON text if SQLite would otherwise mistake the text for binary JSONB.
 pub(super) fn pad_if_ambiguous(mut text: Vec<u8>) -> Vec<u8> {
@@ -37,8 +38,8 @@ pub(super) fn pad_if_ambiguous(mut text: Vec<u8>) -> Vec<u8> {
 pub(super) fn decode(
     connection: &Connection,
     payload: &[u8],
-    purpose: Purpose,
-) -> Result<(Value, Shape)> {
+    purpose: ReadPurpose,
+) -> Result<Value> {
     match row::decode(payload, JsonColumn::Text, purpose) {
         // Any other error is about valid JSON text.
         Err(error) if error.kind() == ErrorKind::Internal => {

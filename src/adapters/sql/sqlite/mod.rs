@@ -53,13 +53,13 @@ use super::schema::Versions;
 use super::schema::{Dialect, KeyLimit, TableNames, is_schema_mismatch};
 use super::versions::{Decision, Transaction, empty_counter};
 use super::{TableOptions, payload};
-use crate::adapters::sql::row::Purpose;
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::ReadPurpose;
 use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read, Ttl};
 use crate::core::types::error::{Error, Outcome, Result};
 use crate::core::types::limits::SQLITE_WRITES_MAX;
-use crate::core::types::value::{Shape, Value};
+use crate::core::types::value::Value;
 
 pub use self::namespaces::SqliteNamespaces;
 
@@ -321,11 +321,7 @@ impl SqliteTable {
         self.database.is_durable()
     }
 
-    pub(super) async fn entry(
-        &self,
-        key: &Key,
-        purpose: Purpose,
-    ) -> Result<Option<(Entry, Shape)>> {
+    pub(super) async fn entry(&self, key: &Key, purpose: ReadPurpose) -> Result<Option<Entry>> {
         self.read(key, move |connection, table, key| reader::entry(connection, table, key, purpose))
             .await
     }
@@ -339,12 +335,11 @@ impl SqliteTable {
         &self,
         key: &Key,
         value: &Value,
-        shape: &Shape,
         ttl: Option<Ttl>,
     ) -> Result<Option<UnixMillis>> {
         self.check_key(key)?;
         let table = Arc::clone(&self.info);
-        let write = writer::upsert(table, key.clone(), payload::encode_shaped(value, shape)?, ttl);
+        let write = writer::upsert(table, key.clone(), payload::encode(value)?, ttl);
         Ok(self.write(write).await?.deadline)
     }
 
@@ -357,7 +352,7 @@ impl SqliteTable {
     pub(super) async fn transact(&self, transaction: Arc<Transaction>) -> Result<Decision> {
         let payloads = transaction.payloads(
             |key| self.check_key(key),
-            |value, shape| payload::encode_shaped(value, shape).map(jsonb::pad_if_ambiguous),
+            |value| payload::encode(value).map(jsonb::pad_if_ambiguous),
         )?;
         let write = transaction::write(Arc::clone(&self.info), transaction, payloads);
         Ok(self.write(write).await?.decision.expect("a transaction has a decision"))

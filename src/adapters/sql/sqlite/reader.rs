@@ -11,24 +11,24 @@ use super::jsonb;
 use super::statements::TableInfo;
 use crate::adapters::json::payload::JsonColumn;
 use crate::adapters::sql::range::KeyRange;
-use crate::adapters::sql::row::Purpose;
 use crate::adapters::sql::versions::to_version;
 use crate::adapters::sql::{from_bigint, row};
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
+use crate::core::types::entry::ReadPurpose;
 use crate::core::types::entry::{Entry, Key, ListQuery, Page, Read};
 use crate::core::types::error::{Error, Result};
 use crate::core::types::footprint::PageRoom;
 use crate::core::types::limits::PAGE_BYTES_MAX;
-use crate::core::types::value::{Shape, Value};
+use crate::core::types::value::Value;
 
 /// Returns the entry of a key, or None if the key is absent or expired.
 pub(super) fn entry(
     connection: &Connection,
     table: &TableInfo,
     key: &Key,
-    purpose: Purpose,
-) -> Result<Option<(Entry, Shape)>, Failure> {
+    purpose: ReadPurpose,
+) -> Result<Option<Entry>, Failure> {
     let mut statement = connection.prepare_cached(&table.statements.entry)?;
     let mut rows = statement.query((key.as_str(), table.clock.time_override_ms()))?;
     rows.next()?.map(|row| entry_at(connection, table, key.clone(), row, 0, purpose)).transpose()
@@ -41,8 +41,8 @@ fn entry_at(
     key: Key,
     row: &Row<'_>,
     index: usize,
-    purpose: Purpose,
-) -> Result<(Entry, Shape), Failure> {
+    purpose: ReadPurpose,
+) -> Result<Entry, Failure> {
     let value = to_value(connection, row.get_ref(index)?, purpose);
     let deadline = to_deadline(row.get_ref(index + 1)?);
     let version = to_version(row.get(index + 2)?, row.get(index + 3)?)?;
@@ -95,7 +95,7 @@ pub(super) fn list(
             page.found.has_more = true;
             break;
         }
-        let entry = entry_at(connection, table, key, row, 1, Purpose::Read)?;
+        let entry = entry_at(connection, table, key, row, 1, ReadPurpose::Get)?;
         room.take(&entry);
         bytes += row::add_to_page(&table.names, &mut page, entry)?;
     }
@@ -110,16 +110,12 @@ pub(super) fn to_key(table: &TableInfo, key: ValueRef<'_>) -> Option<Key> {
     Key::from_bytes(bytes).ok().filter(|key| table.key_limit.admits(key.as_str()))
 }
 
-fn to_value(
-    connection: &Connection,
-    payload: ValueRef<'_>,
-    purpose: Purpose,
-) -> Result<(Value, Shape)> {
+fn to_value(connection: &Connection, payload: ValueRef<'_>, purpose: ReadPurpose) -> Result<Value> {
     match payload {
         ValueRef::Blob(bytes) => jsonb::decode(connection, bytes, purpose),
         ValueRef::Text(bytes) => row::decode(bytes, JsonColumn::Text, purpose),
-        ValueRef::Integer(integer) => Ok((Value::Integer(integer), Shape::Implied)),
-        ValueRef::Real(float) => Ok((Value::Float(float), Shape::Implied)),
+        ValueRef::Integer(integer) => Ok(Value::Integer(integer)),
+        ValueRef::Real(float) => Ok(Value::Float(float)),
         ValueRef::Null => Err(null_payload_error()),
     }
 }

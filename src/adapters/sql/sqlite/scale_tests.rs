@@ -10,12 +10,12 @@ use super::namespace_rows::{self, NamespaceKey};
 use super::statements::TableInfo;
 use super::{reader, transaction, writer};
 use crate::adapters::sql::schema::{Dialect, KeyLimit};
-use crate::adapters::sql::{Identifier, Purpose, SqlClock, TableNames, Transaction, Versions};
+use crate::adapters::sql::{Identifier, SqlClock, TableNames, Transaction, Versions};
 use crate::core::kv_api::{Range, Record};
 use crate::core::policy::Rights;
 use crate::core::types::clock::{ManualClock, UnixMillis};
+use crate::core::types::entry::ReadPurpose;
 use crate::core::types::entry::{Key, ListQuery, Operation, PutOptions, Ttl};
-use crate::core::types::value::Shape;
 
 const NOW: UnixMillis = UnixMillis(1_000_000);
 
@@ -55,7 +55,7 @@ fn check_store(connection: &Connection, table: &Arc<TableInfo>) {
         let put =
             Operation::Put { key: key.clone(), value: 1.into(), options: PutOptions::default() };
         for operation in [put, Operation::Delete { key: key.clone(), if_version: None }] {
-            let operations = Transaction::single(operation, &Shape::Implied);
+            let operations = Transaction::single(operation);
             write(transaction::write(Arc::clone(table), operations, vec![b"1".to_vec()]));
         }
         assert_few_steps(connection, &[&versioned.read_counter, &versioned.set_counter]);
@@ -68,7 +68,7 @@ fn check_store(connection: &Connection, table: &Arc<TableInfo>) {
         assert_few_steps(connection, &[&sql.upsert, &sql.upsert_ttl, &sql.delete]);
     }
 
-    assert!(matches!(reader::entry(connection, table, &key, Purpose::Read), Ok(None)));
+    assert!(matches!(reader::entry(connection, table, &key, ReadPurpose::Get), Ok(None)));
     assert!(matches!(reader::has(connection, table, &key, None), Ok(false)));
     for (prefix, cursor) in [("", ""), ("", "session:5"), ("session:", "")] {
         let query = ListQuery::new().prefix(prefix).after(cursor).limit(50);

@@ -54,7 +54,7 @@ impl JsonEncoder {
         }
         Ok(match self.lua_reader.read_scalar(value)? {
             Value::Float(float) => Member::Float(float),
-            Value::String(bytes) => Member::Text(quote(&bytes)?),
+            Value::String(bytes) | Value::Bytes(bytes) => Member::Text(quote(&bytes)?),
             Value::Integer(integer) if has_only_floats() => Member::Whole(integer),
             Value::Integer(integer) => Member::Text(integer.to_string()),
             Value::Boolean(boolean) => Member::Text(boolean.to_string()),

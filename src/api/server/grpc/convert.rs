@@ -2,8 +2,13 @@
 //!
 //! The conversions of values are for clients in Rust. The server itself uses [`wire`](super::wire).
 
+use std::collections::BTreeSet;
+
 use crate::api::server::caller::{WriteFields, revision_of};
-use crate::api::server::proto::{self, operation, operation_result, value::Scalar};
+use crate::api::server::proto::{
+    self, operation, operation_result,
+    value::{Kind, Scalar},
+};
 use crate::core::types::entry::{Change, Entry, Event, EventKind, Operation, OperationResult};
 use crate::core::types::error::{Error, Result};
 use crate::core::types::value::{Table, TableKey, Value};
@@ -16,11 +21,17 @@ impl From<&Value> for proto::Value {
             Value::Integer(integer) => Scalar::Integer(*integer).into(),
             Value::Float(float) => Scalar::Float(*float).into(),
             Value::String(bytes) => Scalar::Bytes(bytes.clone()).into(),
+            Value::Bytes(bytes) => {
+                let kind = if value.has_shape() { Kind::Bytes } else { Kind::Implied };
+                Self { kind: kind.into(), ..Scalar::Bytes(bytes.clone()).into() }
+            }
             Value::Table(table) => Self {
                 scalar: None,
                 items: table.array().iter().map(Self::from).collect(),
                 keys: table.non_array_pairs().map(|(key, _)| encode_key(key).into()).collect(),
                 values: table.non_array_pairs().map(|(_, value)| value.into()).collect(),
+                nulls: table.nulls().map(|key| encode_key(key).into()).collect(),
+                kind: kind_of(table.is_list(), table.implies_list(), table.null_count() > 0).into(),
             },
         }
     }
@@ -29,6 +40,15 @@ impl From<&Value> for proto::Value {
 impl From<Scalar> for proto::Value {
     fn from(scalar: Scalar) -> Self {
         Self { scalar: Some(scalar), ..Self::default() }
+    }
+}
+
+/// Returns the kind of a table. It is implied for most tables, and then takes no room.
+pub(super) const fn kind_of(is_list: bool, implies_list: bool, has_nulls: bool) -> Kind {
+    match is_list {
+        _ if is_list == implies_list && !has_nulls => Kind::Implied,
+        true => Kind::List,
+        false => Kind::Map,
     }
 }
 
@@ -44,27 +64,24 @@ fn encode_key(key: &TableKey) -> Scalar {
 impl TryFrom<proto::Value> for Value {
     type Error = Error;
 
-    fn try_from(proto::Value { scalar, items, keys, values }: proto::Value) -> Result<Self> {
-        let Some(scalar) = scalar else {
-            return decode_table(items, keys, values).map(Self::Table);
-        };
-        if !(items.is_empty() && keys.is_empty() && values.is_empty()) {
+    fn try_from(mut value: proto::Value) -> Result<Self> {
+        let Some(scalar) = value.scalar.take() else { return decode_table(value).map(Self::Table) };
+        if [&value.items, &value.keys, &value.values].iter().any(|field| !field.is_empty()) {
             return Err(Error::invalid("a value has a scalar and the fields of a table; use one"));
         }
         Ok(match scalar {
             Scalar::Boolean(boolean) => Self::Boolean(boolean),
             Scalar::Integer(integer) => Self::Integer(integer),
             Scalar::Float(float) => Self::Float(float),
+            Scalar::Bytes(bytes) if value.kind() == Kind::Bytes => Self::Bytes(bytes),
             Scalar::Bytes(bytes) => Self::String(bytes),
         })
     }
 }
 
-fn decode_table(
-    items: Vec<proto::Value>,
-    keys: Vec<proto::Value>,
-    values: Vec<proto::Value>,
-) -> Result<Table> {
+fn decode_table(value: proto::Value) -> Result<Table> {
+    let kind = value.kind();
+    let proto::Value { items, keys, values, nulls, .. } = value;
     if keys.len() != values.len() {
         let (keys, values) = (keys.len(), values.len());
         return Err(Error::invalid(format!("a table has {keys} keys, but {values} values")));
@@ -75,14 +92,32 @@ fn decode_table(
         table.push(Value::try_from(item)?);
     }
     for (key, value) in keys.into_iter().zip(values) {
-        let key = TableKey::from_value(key.try_into()?)
-            .ok_or_else(|| Error::invalid("a table or NaN can't be the key of a table"))?;
-        table.insert(key, Value::try_from(value)?);
+        table.insert(decode_key(key)?, Value::try_from(value)?);
     }
     if table.len() != expected_len {
         return Err(Error::invalid("a table has the same key twice"));
     }
+
+    let mut length = 0;
+    let nulls = nulls.into_iter().map(decode_key).collect::<Result<BTreeSet<_>>>()?;
+    for key in nulls {
+        while table.get(length + 1).is_some() || table.is_null(length + 1) {
+            length += 1;
+        }
+        let fits = kind != Kind::List || key == TableKey::Integer(length + 1);
+        if fits && table.get(key.clone()).is_none() {
+            table.insert_null(key);
+        }
+    }
+    if matches!(kind, Kind::List | Kind::Map) {
+        table.set_is_list(kind == Kind::List);
+    }
     Ok(table)
+}
+
+fn decode_key(key: proto::Value) -> Result<TableKey> {
+    TableKey::from_value(key.try_into()?)
+        .ok_or_else(|| Error::invalid("a table or NaN can't be the key of a table"))
 }
 
 impl TryFrom<proto::Operation> for Operation {

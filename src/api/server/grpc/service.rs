@@ -21,9 +21,8 @@ use super::{convert, status, wire};
 use crate::api::server::budget::{Budget, Buffer};
 use crate::api::server::caller::{CallError, Caller, POSITION, WriteFields, read_operations};
 use crate::api::server::proto;
-use crate::core::types::entry::{ListQuery, OperationResult, Page, Shapes, Version};
+use crate::core::types::entry::{ListQuery, OperationResult, Page, Version};
 use crate::core::types::error::{Error, Result};
-use crate::core::types::value::Shape;
 
 /// Size at which a page ends. By default, gRPC clients reject a message of more than 4 MiB.
 const PAGE_BYTES_MAX: usize = (4 << 20) - (16 << 10);
@@ -86,7 +85,7 @@ impl Call<'_> {
         };
         let put = fields.into_put()?;
         let request_id = unless_empty(&request.request_id);
-        match self.caller.write(&request.store, put, &Shapes::default(), request_id).await {
+        match self.caller.write(&request.store, put, request_id).await {
             Ok(OperationResult::Put(entry)) => self.reply(&proto::PutResponse::from(&entry)),
             Ok(_) => Err(Error::internal("the store returned no entry for a put").into()),
             Err(failure) => self.write_failed(failure, request_id),
@@ -99,7 +98,7 @@ impl Call<'_> {
         let fields = WriteFields { key: &request.key, if_version, ..WriteFields::default() };
         let delete = fields.into_delete()?;
         let request_id = unless_empty(&request.request_id);
-        match self.caller.write(&request.store, delete, &Shapes::default(), request_id).await {
+        match self.caller.write(&request.store, delete, request_id).await {
             Ok(result) => {
                 let deleted = result == OperationResult::Deleted(true);
                 self.reply(&proto::DeleteResponse { deleted })
@@ -123,14 +122,14 @@ impl Call<'_> {
         let request: proto::TransactRequest =
             wire::decode_without(self.message, wire::OPERATIONS_OF_TRANSACTION)?;
         let messages = wire::occurrences(self.message, wire::OPERATIONS_OF_TRANSACTION);
-        let (operations, shapes) = read_operations(messages.map(|message| {
+        let operations = read_operations(messages.map(|message| {
             let (operation, value) = wire::decode_write(message)?;
-            Ok((convert::to_operation(&operation, value)?, Shape::Implied))
+            convert::to_operation(&operation, value)
         }))?;
         memory.end_parsing();
 
         let request_id = unless_empty(&request.request_id);
-        match self.caller.transact(&request.store, &operations, &shapes, request_id).await {
+        match self.caller.transact(&request.store, &operations, request_id).await {
             Ok(results) => {
                 let results = results.iter().map(Into::into).collect();
                 self.reply(&proto::TransactResponse { results })
@@ -145,7 +144,7 @@ impl Call<'_> {
         let changes = self.caller.watch(&store, prefix.into(), unless_empty(&after)).await?;
         let budget = Arc::clone(self.budget);
         Ok(respond_with_messages(changes.map(move |change| {
-            let (change, _shapes) = change?;
+            let change = change?;
             wire::frame(budget.buffer(), |buffer| wire::write_change(buffer, &change))
         })))
     }
@@ -203,8 +202,6 @@ fn respond_with_messages(
 }
 
 /// Adds the position of a read to the metadata of its response, or of its error for an absent key.
-///
-/// It is no field, because Rust programs build and match the generated messages.
 fn with_position(mut response: Response<Body>, position: Option<Version>) -> Response<Body> {
     if let Some(position) = position {
         let position = HeaderValue::try_from(position.to_string()).expect("a version is ASCII");

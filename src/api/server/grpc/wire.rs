@@ -14,14 +14,16 @@ use prost::encoding::{self, WireType, decode_varint, encode_key, encode_varint};
 use super::PREFIX_BYTES;
 use super::schema::{Field, split_field};
 use crate::api::server::budget::Buffer;
-use crate::api::server::proto;
+use crate::api::server::proto::{self, value::Kind};
 use crate::core::types::entry::{Change, Entry};
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
 use crate::core::types::value::builder::{Slot, TableBuilder, UnsortedMembers};
+use crate::core::types::value::document::{Document, members};
 use crate::core::types::value::encoding::{too_deep, too_large};
-use crate::core::types::value::{Encoded, TableKey, Value};
-use crate::core::types::value_types::view::{Cursor, Scalar, View};
+use crate::core::types::value::{TableKey, Value};
+use crate::core::types::value_types::shape::{ShapeView, SplitEncoding};
+use crate::core::types::value_types::view::{Scalar, View};
 
 // The numbers of the fields of `Value`.
 const BOOLEAN: u32 = 1;
@@ -31,6 +33,8 @@ const BYTES: u32 = 4;
 const ITEMS: u32 = 5;
 const KEYS: u32 = 6;
 const VALUES: u32 = 7;
+const NULLS: u32 = 8;
+const KIND: u32 = 9;
 
 /// Number of the field `value`, in both `PutRequest` and `Operation`.
 const VALUE_OF_WRITE: u32 = 3;
@@ -42,6 +46,8 @@ const ENTRY_OF_EVENT: u32 = 3;
 
 /// Longest number of a field, together with a length or a numeric value, in bytes.
 const FIELD_BYTES_MAX: usize = 11;
+
+const HAS_ITS_TYPE: &str = "the schema has checked the type";
 
 fn fields(mut message: &[u8]) -> impl Iterator<Item = Field<'_>> {
     iter::from_fn(move || split_field(&mut message))
@@ -77,7 +83,7 @@ pub(super) fn decode_write<M: Message + Default>(message: &[u8]) -> Result<(M, O
     }
     let mut slot = Slot::default();
     read_value(&value, Place { depth: 0, counted: 0 }, &mut slot)?;
-    Ok((write, slot.finish()?.map(|(value, _)| value)))
+    Ok((write, slot.finish()?))
 }
 
 /// Where a value lies in the whole value.
@@ -103,13 +109,21 @@ impl Place {
 fn read_value(message: &[u8], place: Place, slot: &mut Slot) -> Result<()> {
     let Some(scalar) = read_scalar(message)? else { return read_table(message, place, slot) };
     place.check_size(scalar.size())?;
-    slot.set_scalar(scalar);
+    match scalar {
+        Scalar::String(bytes) if read_kind(message) == Kind::Bytes => slot.set_bytes(bytes),
+        scalar => slot.set_scalar(scalar),
+    }
     Ok(())
+}
+
+fn read_kind(message: &[u8]) -> Kind {
+    let number = |mut content| decode_varint(&mut content).expect(HAS_ITS_TYPE) as i32;
+    let kind = occurrences(message, KIND).last().map(number);
+    kind.and_then(|kind| Kind::try_from(kind).ok()).unwrap_or_default()
 }
 
 /// Returns the scalar of a `Value`, or None if it is a table.
 fn read_scalar(message: &[u8]) -> Result<Option<Scalar<'_>>> {
-    const HAS_ITS_TYPE: &str = "the schema has checked the type";
     let mut scalar = None;
     let mut has_members = false;
     // Of several scalars, the last one counts.
@@ -128,6 +142,7 @@ fn read_scalar(message: &[u8]) -> Result<Option<Scalar<'_>>> {
                 scalar = Some(Scalar::Float(float));
             }
             BYTES => scalar = Some(Scalar::String(content)),
+            NULLS | KIND => {}
             _ => has_members = true,
         }
     }
@@ -148,38 +163,58 @@ fn read_table(message: &[u8], place: Place, slot: &mut Slot) -> Result<()> {
         return Err(Error::invalid(message));
     }
 
-    let mut table = TableBuilder::default();
-    let mut member = Slot::default();
-    let mut item_count = 0;
-    for item in occurrences(message, ITEMS) {
-        read_value(item, place.child(table.value_bytes()), &mut member)?;
-        item_count += 1;
-        table.push(Scalar::Integer(item_count), member.member());
-        place.check_size(table.value_bytes())?;
-    }
-
-    let mut others = UnsortedMembers::default();
-    let mut own_bytes = table.value_bytes();
-    for (key, value) in occurrences(message, KEYS).zip(occurrences(message, VALUES)) {
+    // Members go straight into the table while they are certain to arrive in the order of their keys.
+    let is_sorted = key_count == 0 && occurrences(message, NULLS).next().is_none();
+    let (mut table, mut unsorted) = (TableBuilder::default(), UnsortedMembers::default());
+    let (mut member, mut own_bytes) = (Slot::default(), 0);
+    // Of equal keys the last one stays, so a value replaces a null.
+    member.set_null();
+    for key in occurrences(message, NULLS) {
         let key = read_key(key)?;
+        own_bytes += key.size() + member.member().shape.len();
+        place.check_size(own_bytes)?;
+        unsorted.push(key, member.member());
+    }
+    let items =
+        (1..).map(|position| Ok(Scalar::Integer(position))).zip(occurrences(message, ITEMS));
+    let others = occurrences(message, KEYS).map(read_key).zip(occurrences(message, VALUES));
+    let mut value_count = 0;
+    for (key, value) in items.chain(others) {
+        let key = key?;
         own_bytes += key.least_size_as_key();
         read_value(value, place.child(own_bytes), &mut member)?;
-        own_bytes += member.member().value.len();
+        own_bytes += member.member().value.len() + member.member().shape.len();
         place.check_size(own_bytes)?;
-        others.push(key, member.member());
+        value_count += 1;
+        if is_sorted {
+            table.push(key, member.member())
+        } else {
+            unsorted.push(key, member.member())
+        }
     }
-    others.sort();
-    let keys_of_items = Scalar::Integer(1)..=Scalar::Integer(item_count);
-    let new_members = others.iter().filter(|(key, _)| !keys_of_items.contains(key));
-    let mut new_count = 0;
-    for (key, member) in new_members {
-        table.push(key, member);
-        new_count += 1;
-    }
-    if new_count != key_count {
+
+    unsorted.sort();
+    if !is_sorted && unsorted.iter().filter(|(_, member)| !member.is_null()).count() < value_count {
         return Err(Error::invalid("a table has the same key twice"));
     }
-    slot.set_table(&table);
+    let kind = read_kind(message);
+    let (mut length, mut has_other_keys) = (if is_sorted { value_count } else { 0 }, false);
+    for (key, member) in unsorted.iter() {
+        if key == Scalar::Integer(length as i64 + 1) {
+            length += 1;
+        } else if kind == Kind::List && member.is_null() {
+            continue;
+        } else {
+            has_other_keys = true;
+        }
+        table.push(key, member);
+    }
+    let is_list = !has_other_keys && (kind == Kind::List || (kind != Kind::Map && length > 0));
+    if is_list {
+        slot.set_list(&table)
+    } else {
+        slot.set_map(&table)
+    }
     Ok(())
 }
 
@@ -234,8 +269,8 @@ pub(super) fn write_entry(buffer: &mut Buffer, entry: &Entry) -> Result<()> {
     let proto::PutResponse { version, revision, expires_at_ms } = entry.into();
     let key = entry.key.to_string();
     write_message(buffer, &proto::Entry { key, value: None, version, revision, expires_at_ms })?;
-    let encoded = Encoded::new(&entry.value)?;
-    write_value(buffer, VALUE_OF_ENTRY, Cursor::new(encoded.as_bytes()).valid_value())
+    let SplitEncoding { value, shape } = SplitEncoding::new(&entry.value)?;
+    write_value(buffer, VALUE_OF_ENTRY, Document::new(&value, &shape))
 }
 
 /// Appends the fields of a `Change`.
@@ -252,23 +287,41 @@ pub(super) fn write_change(buffer: &mut Buffer, change: &Change) -> Result<()> {
     Ok(())
 }
 
-/// Appends a field that is a `Value`.
-fn write_value(buffer: &mut Buffer, number: u32, value: View<'_>) -> Result<()> {
+/// Appends a field that is a `Value`. The document is not null.
+fn write_value(buffer: &mut Buffer, number: u32, document: Document<'_>) -> Result<()> {
     write_nested(buffer, number, |buffer| {
-        let table = match value {
-            View::Scalar(scalar) => return write_scalar(buffer, scalar),
+        let table = match document.value.expect("a null has only a key") {
             View::Table(table) => table,
+            View::Scalar(scalar) => {
+                write_scalar(buffer, scalar)?;
+                let is_bytes = matches!(document.shape, ShapeView::Bytes);
+                return write_kind(buffer, if is_bytes { Kind::Bytes } else { Kind::Implied });
+            }
         };
-        for item in table.array() {
-            write_value(buffer, ITEMS, item)?;
-        }
+        let (is_list, parts) = document.shape.of_table(table);
+        let keys_of_items = Scalar::Integer(1)..=Scalar::Integer(table.array_length as i64);
+        let mut has_nulls = false;
         // Repeated fields may alternate. Each keeps its own order.
-        for (key, value) in table.non_array_pairs() {
-            write_value(buffer, KEYS, View::Scalar(key))?;
-            write_value(buffer, VALUES, value)?;
+        for (key, member) in members(table, parts) {
+            if member.value.is_none() {
+                has_nulls = true;
+                write_nested(buffer, NULLS, |buffer| write_scalar(buffer, key))?;
+            } else if keys_of_items.contains(&key) {
+                write_value(buffer, ITEMS, member)?;
+            } else {
+                write_nested(buffer, KEYS, |buffer| write_scalar(buffer, key))?;
+                write_value(buffer, VALUES, member)?;
+            }
         }
-        Ok(())
+        write_kind(buffer, super::convert::kind_of(is_list, table.implies_list(), has_nulls))
     })
+}
+
+fn write_kind(buffer: &mut Buffer, kind: Kind) -> Result<()> {
+    if kind != Kind::Implied {
+        encoding::int32::encode(KIND, &kind.into(), buffer.make_room(FIELD_BYTES_MAX)?);
+    }
+    Ok(())
 }
 
 fn write_scalar(buffer: &mut Buffer, scalar: Scalar<'_>) -> Result<()> {
@@ -294,6 +347,7 @@ mod tests {
     use super::*;
     use crate::api::server::budget::{Budget, ServerBudget};
     use crate::api::server::proto::value::Scalar as ProtoScalar;
+    use crate::core::types::value::Encoded;
 
     /// Returns messages of any form, with few enough keys that some collide.
     fn any_message() -> impl Strategy<Value = proto::Value> {
@@ -303,15 +357,18 @@ mod tests {
             prop::sample::select(vec![-0.0, 0.5, 2.0, 3.0, -f64::NAN]).prop_map(ProtoScalar::Float),
             "[ab]{0,2}|a{200}".prop_map(|text| ProtoScalar::Bytes(text.into())),
         ];
-        let leaf = scalar.clone().prop_map(proto::Value::from);
+        let kind = prop_oneof![3 => Just(0), 2 => 1..=4];
+        let leaf = (scalar.clone(), kind.clone())
+            .prop_map(|(scalar, kind)| proto::Value { kind, ..scalar.into() });
         leaf.clone().prop_recursive(3, 24, 4, move |inner| {
             let key = prop_oneof![20 => leaf.clone(), 1 => inner.clone()];
-            let pairs = prop::collection::vec((key, inner.clone()), 0..4);
+            let pairs = prop::collection::vec((key.clone(), inner.clone()), 0..4);
+            let nulls = prop_oneof![Just(Vec::new()), prop::collection::vec(key, 0..4)];
             let stray_scalar = prop::option::weighted(0.03, scalar.clone());
-            (stray_scalar, prop::collection::vec(inner, 0..3), pairs).prop_map(
-                |(scalar, items, pairs)| {
+            (stray_scalar, prop::collection::vec(inner, 0..3), pairs, nulls, kind.clone()).prop_map(
+                |(scalar, items, pairs, nulls, kind)| {
                     let (keys, values) = pairs.into_iter().unzip();
-                    proto::Value { scalar, items, keys, values }
+                    proto::Value { scalar, items, keys, values, nulls, kind }
                 },
             )
         })
@@ -343,9 +400,10 @@ mod tests {
             prop_assert_eq!(&encoded, &Encoded::new(&expected).unwrap());
 
             let mut buffer = Budget::new(ServerBudget::for_memory(None)).buffer();
-            let view = Cursor::new(encoded.as_bytes()).valid_value();
-            write_value(&mut buffer, VALUE_OF_ENTRY, view).unwrap();
+            let SplitEncoding { value, shape } = SplitEncoding::new(&expected).unwrap();
+            write_value(&mut buffer, VALUE_OF_ENTRY, Document::new(&value, &shape)).unwrap();
             let written = proto::Entry::decode(buffer.finish()).unwrap().value.unwrap();
+            prop_assert_eq!(written.encode_to_vec(), proto::Value::from(&encoded.decode()).encode_to_vec());
             prop_assert_eq!(Value::try_from(written), Ok(expected));
         }
     }

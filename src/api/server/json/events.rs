@@ -82,8 +82,7 @@ impl Call<'_> {
         let budget = Arc::clone(self.budget);
         let events = changes.scan(false, move |has_failed, change| {
             let event = (!*has_failed).then(|| {
-                let event =
-                    change.and_then(|(change, shapes)| output::event(&change, &shapes, &budget));
+                let event = change.and_then(|change| output::event(&change, &budget));
                 *has_failed = event.is_err();
                 event.unwrap_or_else(|error| output::error_event(&error.into()).into())
             });

@@ -13,10 +13,10 @@ use serde_json::value::RawValue;
 
 use crate::adapters::json::{self, envelope, payload};
 use crate::api::server::caller::{WriteFields, check_field_size, read_operations};
-use crate::core::types::entry::{Operation, Shapes};
+use crate::core::types::entry::Operation;
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::TRANSACTION_OPERATIONS_MAX;
-use crate::core::types::value::{Shape, Value};
+use crate::core::types::value::Value;
 use crate::stores::config::did_you_mean;
 
 /// Request with its whole body.
@@ -69,12 +69,12 @@ impl Input<'_> {
     }
 
     /// Returns the body as a value: a string if its type is `application/octet-stream`, else JSON.
-    pub fn value(&self) -> Result<(Value, Shape)> {
+    pub fn value(&self) -> Result<Value> {
         let content_type = self.header("content-type")?.unwrap_or_default();
         let body = self.body()?;
         if is_bytes(content_type) {
             // A store that kept a slice of the body would keep its reservation.
-            return Ok((Value::String(Bytes::copy_from_slice(body)), Shape::Implied));
+            return Ok(Value::from(&body[..]));
         }
         // `text/plain` is JSON too, because `fetch` gives that type to the result of `JSON.stringify`.
         let json = as_json(body).map_err(|error| {
@@ -86,7 +86,7 @@ impl Input<'_> {
     }
 
     /// Returns the operations of a transaction. They have the same fields as in Lua.
-    pub fn operations(&self) -> Result<(Vec<Operation>, Shapes)> {
+    pub fn operations(&self) -> Result<Vec<Operation>> {
         let body = self.body()?;
         let object = Object::parse(as_json(body)?)?;
         object.check_names(&["operations"])?;
@@ -205,7 +205,7 @@ fn as_json(body: &[u8]) -> Result<&str> {
     json::check(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body))
 }
 
-fn decode_operation(json: &str) -> Result<(Operation, Shape)> {
+fn decode_operation(json: &str) -> Result<Operation> {
     let object = Object::parse(json)?;
     let kind: Option<String> = object.get("op", "a string")?;
     let (absent, names): (_, &[&str]) = match kind.as_deref() {
@@ -216,8 +216,7 @@ fn decode_operation(json: &str) -> Result<(Operation, Shape)> {
 
     let key: String = object.get("key", "a string")?.unwrap_or_default();
     let if_version: Option<String> = object.get("if_version", "a string")?;
-    let (value, shape) =
-        object.0.get("value").map(|json| decode_value(json.get())).transpose()?.unzip();
+    let value = object.0.get("value").map(|json| decode_value(json.get())).transpose()?;
     let fields = WriteFields {
         key: &key,
         value,
@@ -225,17 +224,16 @@ fn decode_operation(json: &str) -> Result<(Operation, Shape)> {
         only_if_absent: object.get(absent, "true or false")?.unwrap_or_default(),
         if_version: if_version.as_deref(),
     };
-    let operation = match kind.as_deref() {
+    match kind.as_deref() {
         Some("put") => fields.into_put(),
         Some("delete") => fields.into_delete(),
         Some("check") => fields.into_check(),
         _ => Err(Error::invalid("the field op must be \"put\", \"delete\" or \"check\"")),
-    };
-    Ok((operation?, shape.unwrap_or_default()))
+    }
 }
 
 /// Converts valid JSON to a value. Fails rather than round a number.
-fn decode_value(json: &str) -> Result<(Value, Shape)> {
+fn decode_value(json: &str) -> Result<Value> {
     json::check_numbers(json)?;
     payload::decode_input(json.as_bytes())
 }

@@ -11,23 +11,22 @@ use crate::adapters::json::payload::Payload;
 use crate::api::server::budget::{Budget, Buffer};
 use crate::api::server::caller::{CallError, revision_of};
 use crate::api::server::proto::StatusResponse;
-use crate::core::types::entry::{Change, Entry, OperationResult, Page, Read, Shapes};
+use crate::core::types::entry::{Change, Entry, OperationResult, Page, Read};
 use crate::core::types::error::{Error, Outcome, Result};
-use crate::core::types::value::Shape;
 use crate::stores::store::Info;
 
-pub(super) fn entry(entry: &Entry, shape: &Shape, budget: &Arc<Budget>) -> Result<Bytes> {
+pub(super) fn entry(entry: &Entry, budget: &Arc<Budget>) -> Result<Bytes> {
     let mut body = budget.buffer();
-    write_entry(&mut body, entry, shape)?;
+    write_entry(&mut body, entry)?;
     body.append(b"\n")?;
     Ok(body.finish())
 }
 
-fn write_entry(body: &mut Buffer, entry: &Entry, shape: &Shape) -> Result<()> {
+fn write_entry(body: &mut Buffer, entry: &Entry) -> Result<()> {
     body.append(br#"{"key":"#)?;
     write_json(body, entry.key.as_str())?;
     body.append(br#","value":"#)?;
-    write_json(body, &Payload::new(&entry.value, shape)?)?;
+    write_json(body, &Payload::new(&entry.value)?)?;
     // The metadata continues the same object, so its opening brace becomes a comma.
     body.append(b",")?;
     body.append(&metadata(entry).to_string().as_bytes()[1..])
@@ -58,21 +57,21 @@ pub(super) fn result(result: &OperationResult) -> Json {
 
 /// Returns a page. It ends early if its JSON, which can be 17 times its size, would exceed the budget.
 pub(super) fn page(read: &Read<Page>, budget: &Arc<Budget>) -> Result<Bytes> {
-    let Read { found: page, position, shapes } = read;
+    let Read { found: page, position } = read;
     let mut cursor = page.cursor.as_str();
     let mut has_more = page.has_more;
     let mut body = budget.buffer();
     body.append(br#"{"items":["#)?;
     for (index, item) in page.items.iter().enumerate() {
         if index == 0 {
-            write_entry(&mut body, item, shapes.packed(&item.key))?;
+            write_entry(&mut body, item)?;
             continue;
         }
         // An entry that does not fit starts the next page, where it has the whole budget.
         let start = body.len();
         let fits = start < budget.page_bytes_max()
             && body.append(b",").is_ok()
-            && write_entry(&mut body, item, shapes.packed(&item.key)).is_ok();
+            && write_entry(&mut body, item).is_ok();
         if !fits {
             body.make_room(0)?.truncate(start);
             cursor = page.items[index - 1].key.as_str();
@@ -89,7 +88,7 @@ pub(super) fn page(read: &Read<Page>, budget: &Arc<Budget>) -> Result<Bytes> {
 }
 
 /// Returns a change as a server-sent event.
-pub(super) fn event(change: &Change, shapes: &Shapes, budget: &Arc<Budget>) -> Result<Bytes> {
+pub(super) fn event(change: &Change, budget: &Arc<Budget>) -> Result<Bytes> {
     let version = change.revision;
     let mut body = budget.buffer();
     body.append(format!("id: {version}\ndata: ").as_bytes())?;
@@ -102,7 +101,7 @@ pub(super) fn event(change: &Change, shapes: &Shapes, budget: &Arc<Budget>) -> R
         let key = json!(event.key.as_str());
         body.append(format!(r#"{{"kind":"{kind}","key":{key},"entry":"#).as_bytes())?;
         match &event.entry {
-            Some(entry) => write_entry(&mut body, entry, shapes.packed(&entry.key))?,
+            Some(entry) => write_entry(&mut body, entry)?,
             None => body.append(b"null")?,
         }
         body.append(b"}")?;

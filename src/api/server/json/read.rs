@@ -19,7 +19,7 @@ use super::{
 };
 use crate::core::types::entry::Entry;
 use crate::core::types::error::{Error, ErrorKind, Result};
-use crate::core::types::value::{Shape, Value};
+use crate::core::types::value::Value;
 
 enum Representation<'a> {
     Json,
@@ -52,15 +52,13 @@ impl Call<'_> {
         // Only a header has the position: it changes with other keys, and the ETag promises equal bodies.
         let position = read.position;
         let answer = match read.into_present(key) {
-            Ok(read) => {
-                self.entry(&read.found, read.shapes.packed(&read.found.key), &conditions)?
-            }
+            Ok(read) => self.entry(&read.found, &conditions)?,
             Err(absent) => error_response(&absent.into()),
         };
         Ok(with_position(answer, position))
     }
 
-    fn entry(&self, entry: &Entry, shape: &Shape, conditions: &Conditions) -> Reply {
+    fn entry(&self, entry: &Entry, conditions: &Conditions) -> Reply {
         let accept = Accept::of(self.input.0.headers());
         let Some(representation) = Representation::choose(&accept, &entry.value) else {
             let error = Error::invalid(format!(
@@ -75,7 +73,7 @@ impl Call<'_> {
         }
         match representation {
             Representation::Json => {
-                let body = output::entry(entry, shape, self.budget)?;
+                let body = output::entry(entry, self.budget)?;
                 Ok(with_etag(whole_response(StatusCode::OK, JSON, body), etag))
             }
             Representation::Plain(bytes, content_type) => self.plain(bytes, content_type, etag),
@@ -127,12 +125,12 @@ impl<'a> Representation<'a> {
     fn choose(accept: &Accept, value: &'a Value) -> Option<Self> {
         let json = accept.preference(JSON);
         match value {
-            Value::String(bytes) if accept.preference(BYTES) > json => {
+            Value::String(bytes) | Value::Bytes(bytes) if accept.preference(BYTES) > json => {
                 Some(Self::Plain(bytes, BYTES))
             }
             _ if json.is_some() => Some(Self::Json),
             // Text comes last, because libraries send `text/plain, */*` to get any body as a string.
-            Value::String(bytes) if str::from_utf8(bytes).is_ok() => accept
+            Value::String(bytes) | Value::Bytes(bytes) if str::from_utf8(bytes).is_ok() => accept
                 .preference("text/plain")
                 .map(|_| Self::Plain(bytes, "text/plain; charset=utf-8")),
             _ => None,

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 use super::conditions::{Conditions, Etag, with_etag};
 use super::{Call, Reply, failure_response, output};
 use crate::api::server::caller::{CallError, WriteFields};
-use crate::core::types::entry::{Condition, Operation, OperationResult, Shapes, Version};
+use crate::core::types::entry::{Condition, Operation, OperationResult, Version};
 use crate::core::types::error::{Error, ErrorKind, Outcome};
 use crate::core::types::limits::SERVER_CONDITION_MS_MAX;
 use crate::core::types::value::Value;
@@ -30,16 +30,12 @@ impl Call<'_> {
         let conditions = self.conditions()?;
         let mut fields = WriteFields { key, ..WriteFields::default() };
         let is_put = self.input.0.method() == Method::PUT;
-        let mut shapes = Shapes::default();
         let mut memory = self.budget.reserve_for_write(self.input.0.body().len()).await?;
         let operation = if is_put {
             let [ttl] = self.input.parameters(["ttl"])?;
             fields.ttl_seconds = ttl.not_empty()?.number()?;
-            let (value, shape) = self.input.value()?;
-            fields.value = Some(value);
-            let put = fields.into_put()?;
-            shapes.insert(put.key(), shape);
-            put
+            fields.value = Some(self.input.value()?);
+            fields.into_put()?
         } else {
             let [] = self.input.parameters([])?;
             fields.into_delete()?
@@ -50,12 +46,9 @@ impl Call<'_> {
         let Some(condition) =
             conditions.for_store().filter(|it| is_put || *it != Condition::Absent)
         else {
-            return self.compare_and_set(store, operation, &shapes, &conditions).await;
+            return self.compare_and_set(store, operation, &conditions).await;
         };
-        match self
-            .caller
-            .write(store, under(condition, operation), &shapes, self.input.request_id()?)
-            .await
+        match self.caller.write(store, under(condition, operation), self.input.request_id()?).await
         {
             Ok(result) => self.written(&result, condition),
             Err(failure) if is_failed_condition(&failure.error) => {
@@ -69,7 +62,6 @@ impl Call<'_> {
         &self,
         store: &str,
         write: Operation,
-        shapes: &Shapes,
         conditions: &Conditions,
     ) -> Reply {
         let (key, request_id) = (write.key().as_str(), self.input.request_id()?);
@@ -97,8 +89,7 @@ impl Call<'_> {
                 Some(version) if conditions.allow(current) => Condition::Version(version),
                 _ => Condition::Version(Version::BEGINNING),
             };
-            let attempt =
-                |it| self.caller.write(store, under(it, write.clone()), shapes, request_id);
+            let attempt = |it| self.caller.write(store, under(it, write.clone()), request_id);
             let mut result = attempt(condition).await;
             if result.as_ref().is_err_and(|failure| failure.reason() == Some("reused")) {
                 // The first copy of this request may have read another version. This one matches any.
@@ -153,9 +144,9 @@ impl Call<'_> {
             return Err(Error::invalid("a transaction has its conditions in the body").into());
         }
         let mut memory = self.budget.reserve_for_write(self.input.0.body().len()).await?;
-        let (operations, shapes) = self.input.operations()?;
+        let operations = self.input.operations()?;
         memory.end_parsing();
-        match self.caller.transact(store, &operations, &shapes, self.input.request_id()?).await {
+        match self.caller.transact(store, &operations, self.input.request_id()?).await {
             Ok(results) => {
                 let results: Vec<_> = results.iter().map(output::result).collect();
                 self.ok(json!({ "results": results }).to_string())

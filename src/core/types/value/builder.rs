@@ -3,15 +3,15 @@
 //! A parser that built a tree would need hundreds of times the size of its input. With these types, it
 //! needs a small multiple, and always knows how much it holds. The parser enforces the limit on depth.
 
-use bytes::Bytes;
-
+use super::Encoded;
 use super::encoding::too_large;
-use super::shape::{SHAPE_BYTES, SHAPE_LIST, SHAPE_MAP, SHAPE_NULL};
-use super::{Encoded, Shape};
 use crate::core::types::codec::Writer;
 use crate::core::types::error::Result;
 use crate::core::types::limits::VALUE_BYTES_MAX;
 use crate::core::types::value_types::Value;
+use crate::core::types::value_types::shape::{
+    SHAPE_BYTES, SHAPE_LIST, SHAPE_MAP, SHAPE_NULL, SplitEncoding,
+};
 use crate::core::types::value_types::view::{Cursor, IS_VALID, Scalar, TAG_TABLE};
 
 /// Encodings of an item, a member or a whole document.
@@ -101,21 +101,20 @@ impl Slot {
         self.shape.raw(table.parts.as_slice());
     }
 
-    /// Returns the value and its shape, both packed, or None for null.
+    /// Returns the packed value, or None for null.
     ///
     /// # Errors
     /// `INVALID` if the value is too large. The shape may have any size.
-    pub fn finish(self) -> Result<Option<(Value, Shape)>> {
+    pub fn finish(self) -> Result<Option<Value>> {
         if self.member().is_null() {
             return Ok(None);
         }
         if self.value.len() > VALUE_BYTES_MAX {
             return Err(too_large(self.value.len()));
         }
-        let value: Bytes = self.value.finish();
-        debug_assert!(Encoded::from_bytes(value.clone()).is_ok());
-        let shape = Shape::packed(&value, self.shape.finish());
-        Ok(Some((Encoded::from_checked(value).decode(), shape)))
+        let encoding = SplitEncoding { value: self.value.finish(), shape: self.shape.finish() };
+        debug_assert!(Encoded::from_bytes(encoding.value.clone()).is_ok());
+        Ok(Some(encoding.into_value()))
     }
 }
 

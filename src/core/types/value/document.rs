@@ -5,10 +5,12 @@
 
 use std::iter;
 
-use super::shape::{Parts, SHAPE_BYTES, SHAPE_LIST, SHAPE_MAP, SHAPE_NULL, ShapeView};
 use crate::core::types::codec::DecodeError;
 use crate::core::types::limits::VALUE_DEPTH_MAX;
 use crate::core::types::value_types::TableKey;
+use crate::core::types::value_types::shape::{
+    Parts, SHAPE_BYTES, SHAPE_LIST, SHAPE_MAP, SHAPE_NULL, ShapeView,
+};
 use crate::core::types::value_types::view::{Cursor, Scalar, TableView, View};
 
 /// A whole document, or one of its items or members.

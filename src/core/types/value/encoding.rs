@@ -10,7 +10,7 @@
 //! | 5 | string | length, bytes |
 //! | 6 | table | length of the array part, its values; number of other keys, each key with its value, sorted by key |
 //!
-//! Since format version 2, a value can have a [`Shape`]. It is then the tag 7, the length of the
+//! Since format version 2, a value can have a shape. It is then the tag 7, the length of the
 //! value's encoding, that encoding, and the shape:
 //!
 //! | tag | shape | content |
@@ -24,12 +24,13 @@
 
 use bytes::Bytes;
 
-use super::Shape;
 use super::document::{Document, check_shape, check_value};
-use super::shape::{SHAPE_BYTES, SHAPE_LIST, SHAPE_MAP, SHAPE_NULL};
-use crate::core::types::codec::{DecodeError, Writer};
+use crate::core::types::codec::{DecodeError, Writer, varint_len};
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
+use crate::core::types::value_types::shape::{
+    SHAPE_BYTES, SHAPE_LIST, SHAPE_MAP, SHAPE_NULL, SplitEncoding,
+};
 use crate::core::types::value_types::view::{
     Cursor, IS_VALID, Scalar, TAG_INTEGER, TAG_TABLE, TAG_TRUE,
 };
@@ -52,12 +53,20 @@ impl Encoded {
     /// `INVALID` if the value has more than [`VALUE_DEPTH_MAX`] nested tables, or its encoding more
     /// than [`VALUE_BYTES_MAX`] bytes. `details.limit` contains the limit.
     pub fn new(value: &Value) -> Result<Self> {
-        // The encoding of a packed table may be a slice of a whole page, which a store must not keep.
-        if let Some(encoding) = value.as_table().and_then(Table::encoding) {
-            return Ok(Self(Bytes::copy_from_slice(encoding)));
+        let SplitEncoding { value: plain, shape } = SplitEncoding::new(value)?;
+        if shape.is_empty() {
+            // The encoding of a packed table may be a slice of a whole page, which a store must not keep.
+            let is_shared = value.as_table().and_then(Table::encoding).is_some();
+            return Ok(Self(if is_shared { Bytes::copy_from_slice(&plain) } else { plain }));
         }
-        let mut writer = Writer::with_capacity(size_hint(value));
-        encode(&mut writer, value, 0)?;
+        let size = 1 + varint_len(plain.len() as u64) + plain.len() + shape.len();
+        if size > VALUE_BYTES_MAX {
+            return Err(too_large(size));
+        }
+        let mut writer = Writer::with_capacity(size);
+        writer.byte(TAG_SHAPED);
+        writer.bytes(&plain);
+        writer.raw(&shape);
         Ok(Self(writer.finish()))
     }
 
@@ -73,27 +82,6 @@ impl Encoded {
     /// Returns the integer, without decoding a value of another type.
     pub(crate) fn as_integer(&self) -> Option<i64> {
         (self.0[0] == TAG_INTEGER).then(|| self.decode().as_integer())?
-    }
-
-    /// Encodes a value together with its shape.
-    ///
-    /// # Errors
-    /// As [`Encoded::new`]; the shape counts towards the size. `INVALID` if the shape does not fit
-    /// the value.
-    pub fn with_shape(value: &Value, shape: &Shape) -> Result<Self> {
-        let plain = Self::new(value)?;
-        let shape = shape.checked(value)?;
-        if shape == Shape::Implied {
-            return Ok(plain);
-        }
-        let mut writer = Writer::with_capacity(plain.len() + 32);
-        writer.byte(TAG_SHAPED);
-        writer.bytes(&plain.0);
-        encode_shape(&mut writer, &shape);
-        if writer.len() > VALUE_BYTES_MAX {
-            return Err(too_large(writer.len()));
-        }
-        Ok(Self(writer.finish()))
     }
 
     /// Creates an `Encoded` from bytes, after checking that they encode a value in canonical form.
@@ -144,47 +132,21 @@ impl Encoded {
     /// Returns the value. Its strings share the bytes of the encoding.
     #[must_use]
     pub fn decode(&self) -> Value {
-        let Self(encoding) = self.without_shape();
-        // A table is decoded when its owner first looks into it.
-        if encoding[0] == TAG_TABLE {
-            return Value::Table(Table::packed(encoding));
+        self.split().into_value()
+    }
+
+    fn split(&self) -> SplitEncoding {
+        if self.0[0] != TAG_SHAPED {
+            return SplitEncoding { value: self.0.clone(), shape: Bytes::new() };
         }
-        Value::of_scalar(Cursor::new(&encoding).valid_scalar(), &encoding)
-    }
-
-    /// Returns the shape of the value.
-    #[must_use]
-    pub fn shape(&self) -> Shape {
-        self.packed_shape().into_unpacked()
-    }
-
-    /// Returns the shape without decoding it, for [`Shapes`](crate::entry::Shapes) or another encoder.
-    pub(crate) fn packed_shape(&self) -> Shape {
-        if !self.has_shape() {
-            return Shape::Implied;
-        }
-        let (value, shape) = self.split();
-        Shape::packed(&value, shape)
-    }
-
-    /// Returns the encodings of a value that has a shape, and of that shape.
-    fn split(&self) -> (Bytes, Bytes) {
         let mut cursor = Cursor::new(&self.0[1..]);
-        let value = cursor.string("a value").expect(IS_VALID);
-        (self.0.slice_ref(value), self.0.slice_ref(cursor.rest()))
-    }
-
-    pub(crate) fn has_shape(&self) -> bool {
-        self.0[0] == TAG_SHAPED
+        let value = self.0.slice_ref(cursor.string("a value").expect(IS_VALID));
+        SplitEncoding { value, shape: self.0.slice_ref(cursor.rest()) }
     }
 
     /// Returns the encoding of the value alone, which is all that format version 1 has.
     pub(crate) fn without_shape(&self) -> Self {
-        if !self.has_shape() {
-            return self.clone();
-        }
-        let (value, _) = self.split();
-        Self(value)
+        Self(self.split().value)
     }
 
     /// Returns the bytes.
@@ -201,6 +163,33 @@ impl Encoded {
     }
 }
 
+impl SplitEncoding {
+    /// Encodes a value, unless it is packed. Only the value without its shape has to be within the limits.
+    pub fn new(value: &Value) -> Result<Self> {
+        if let Some(encoding) = value.as_table().and_then(Table::encoding) {
+            return Ok(encoding.clone());
+        }
+        let (mut plain, mut shape) = (Writer::with_capacity(size_hint(value)), Writer::new());
+        encode(&mut plain, value, 0)?;
+        if value.has_shape() {
+            encode_shape(&mut shape, value);
+        }
+        Ok(Self { value: plain.finish(), shape: shape.finish() })
+    }
+
+    /// Returns the value. A table is decoded when its owner first looks into it.
+    pub fn into_value(self) -> Value {
+        if self.value[0] == TAG_TABLE {
+            return Value::Table(Table::packed(self));
+        }
+        let mut scalar = Value::of_scalar(Cursor::new(&self.value).valid_scalar(), &self.value);
+        if !self.shape.is_empty() {
+            scalar.mark_as_bytes();
+        }
+        scalar
+    }
+}
+
 impl TryFrom<&Value> for Encoded {
     type Error = Error;
 
@@ -214,7 +203,7 @@ const fn size_hint(value: &Value) -> usize {
     match value {
         Value::Boolean(_) => 1,
         Value::Integer(_) | Value::Float(_) => 11,
-        Value::String(s) => s.len() + 11,
+        Value::String(s) | Value::Bytes(s) => s.len() + 11,
         Value::Table(_) => 256,
     }
 }
@@ -240,7 +229,7 @@ fn encode(writer: &mut Writer, value: &Value, depth: usize) -> Result<()> {
         Value::Boolean(boolean) => Scalar::Boolean(*boolean).write(writer),
         Value::Integer(integer) => Scalar::Integer(*integer).write(writer),
         Value::Float(float) => Scalar::Float(*float).write(writer),
-        Value::String(string) => Scalar::String(string).write(writer),
+        Value::String(string) | Value::Bytes(string) => Scalar::String(string).write(writer),
         Value::Table(table) => encode_table(writer, table, depth + 1)?,
     }
     if writer.len() > VALUE_BYTES_MAX { Err(too_large(writer.len())) } else { Ok(()) }
@@ -265,21 +254,31 @@ fn encode_table(writer: &mut Writer, table: &Table, depth: usize) -> Result<()> 
     Ok(())
 }
 
-/// Encodes a canonical shape. An implied shape has no bytes.
-pub(crate) fn encode_shape(writer: &mut Writer, shape: &Shape) {
-    let (tag, parts) = match shape {
-        Shape::Implied => return,
-        Shape::Null => return writer.byte(SHAPE_NULL),
-        Shape::Bytes => return writer.byte(SHAPE_BYTES),
-        Shape::Packed(packed) => return writer.raw(&packed.encoding),
-        Shape::List(parts) => (SHAPE_LIST, parts),
-        Shape::Map(parts) => (SHAPE_MAP, parts),
+/// Encodes the shape of a value that is within the limit on depth. An implied shape has no bytes.
+fn encode_shape(writer: &mut Writer, value: &Value) {
+    let Value::Table(table) = value else {
+        if value.has_shape() {
+            writer.byte(SHAPE_BYTES);
+        }
+        return;
     };
-    writer.byte(tag);
-    writer.count(parts.len());
-    for (key, shape) in parts {
-        key.as_scalar().write(writer);
-        encode_shape(writer, shape);
+    let (mut parts, mut part, mut part_count) = (Writer::new(), Writer::new(), 0);
+    for (key, member) in table.members() {
+        part.clear();
+        match member {
+            Some(member) => encode_shape(&mut part, member),
+            None => part.byte(SHAPE_NULL),
+        }
+        if !part.as_slice().is_empty() {
+            key.as_scalar().write(&mut parts);
+            parts.raw(part.as_slice());
+            part_count += 1;
+        }
+    }
+    if part_count > 0 || table.is_list() != table.implies_list() {
+        writer.byte(if table.is_list() { SHAPE_LIST } else { SHAPE_MAP });
+        writer.count(part_count);
+        writer.raw(parts.as_slice());
     }
 }
 
@@ -356,19 +355,20 @@ mod tests {
 
     #[test]
     fn shape_follows_the_unchanged_bytes_of_its_value() {
-        let value = Value::from(Table::from_iter([("a", Value::table()), ("b", "x".into())]));
-        let parts = [("a", Shape::List([].into())), ("b", Shape::Bytes), ("c", Shape::Null)];
-        let shape = Shape::Map(parts.map(|(name, shape)| (name.into(), shape)).into());
-        let encoded = Encoded::with_shape(&value, &shape).unwrap();
+        let plain = Table::from_iter([("a", Value::table()), ("b", "x".into())]);
+        let plain = Encoded::new(&plain.into()).unwrap();
+        let mut table =
+            Table::from_iter([("a", Table::list().into()), ("b", Value::Bytes("x".into()))]);
+        table.insert_null("c");
+        let encoded = Encoded::new(&table.clone().into()).unwrap();
 
-        let plain = Encoded::new(&value).unwrap();
         let shape_bytes = b"\x04\x03\x05\x01a\x03\x00\x05\x01b\x02\x05\x01c\x01";
         assert_eq!(encoded.0, [&[7, 15], &plain.0[..], shape_bytes].concat());
         assert_eq!(Encoded::from_bytes(encoded.0.clone()).as_ref(), Ok(&encoded));
-        assert_eq!((encoded.decode(), encoded.shape()), (value.clone(), shape));
+        assert_eq!(encoded.decode(), table.into());
         assert_eq!(encoded.without_shape(), plain);
-        assert_eq!(Encoded::with_shape(&value, &Shape::Map([].into())), Ok(plain));
-        assert!(Encoded::with_shape(&value, &Shape::List([].into())).is_err());
+        assert_eq!(hex(&Value::Bytes("x".into())), "070305017802");
+        assert_eq!(hex(&Value::Bytes(vec![0xff].into())), "0501ff");
     }
 
     #[test]
@@ -427,9 +427,15 @@ mod tests {
     /// Copies a value key by key, so that encoding the copy does not just copy bytes.
     fn rebuilt(value: &Value) -> Value {
         let Value::Table(table) = value else { return value.clone() };
-        let items = (1..).map(TableKey::Integer).zip(table.array());
-        let others = table.non_array_pairs().map(|(key, value)| (key.clone(), value));
-        Value::Table(items.chain(others).map(|(key, value)| (key, rebuilt(value))).collect())
+        let mut copy = Table::new();
+        for (key, member) in table.members() {
+            match member {
+                Some(member) => copy.insert(key, rebuilt(member)),
+                None => copy.insert_null(key),
+            }
+        }
+        copy.set_is_list(table.is_list());
+        copy.into()
     }
 
     /// Counts the changes of one byte that pass the check, although the encoder would write other bytes.
@@ -445,8 +451,7 @@ mod tests {
                 for byte in 0..=255 {
                     let changed = [&valid[..at], &[byte], &valid[at + 1..]].concat();
                     let Ok(accepted) = Encoded::from_bytes(changed.into()) else { continue };
-                    let again =
-                        Encoded::with_shape(&rebuilt(&accepted.decode()), &accepted.shape());
+                    let again = Encoded::new(&rebuilt(&accepted.decode()));
                     count += usize::from(again != Ok(accepted));
                 }
             }
@@ -464,17 +469,6 @@ mod tests {
     fn mutant_of_the_quick_check_is_caught() {
         crate::mutant::set(Some("quick check accepts a repeated key"));
         assert!(wrongly_accepted() > 0);
-    }
-
-    #[test]
-    fn packed_shape_is_checked_against_another_value() {
-        let list = Shape::List([(1.into(), Shape::Null)].into());
-        let packed = Encoded::with_shape(&Value::table(), &list).unwrap().packed_shape();
-        let with_key = |key: i64| Value::from(Table::from_iter([(key, true)]));
-        let packed_with_key = |key| Encoded::new(&with_key(key)).unwrap().decode();
-
-        assert_eq!(Encoded::with_shape(&packed_with_key(2), &packed).unwrap().shape(), list);
-        assert!(Encoded::with_shape(&packed_with_key(1), &packed).is_err());
     }
 
     fn nested(depth: usize) -> Value {

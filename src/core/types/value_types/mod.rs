@@ -3,6 +3,8 @@
 //! The types have a module of their own because errors contain values as details, while the
 //! conversions in `value` return errors.
 
+mod key;
+pub(crate) mod shape;
 mod table;
 pub(crate) mod view;
 
@@ -10,7 +12,8 @@ use std::fmt;
 
 use bytes::Bytes;
 
-pub use table::{Table, TableKey};
+pub use key::TableKey;
+pub use table::Table;
 use view::Scalar;
 pub(crate) use view::canonical_bits;
 
@@ -23,9 +26,11 @@ pub enum Value {
     Integer(i64),
     /// A 64-bit float, including infinities and NaN.
     Float(f64),
-    /// A byte string, which does not have to be UTF-8.
+    /// A byte string. Other languages get it as text if it is UTF-8, and otherwise as bytes.
     String(Bytes),
-    /// A list or map, as in Lua.
+    /// A byte string that is never text, such as `b"hi"` in Python. Unless it is UTF-8, a read returns the equal `String`.
+    Bytes(Bytes),
+    /// A list or map.
     Table(Table),
 }
 
@@ -46,6 +51,32 @@ impl Value {
         }
     }
 
+    /// Makes a string a [`Value::Bytes`].
+    pub(crate) fn mark_as_bytes(&mut self) {
+        if let Self::String(bytes) = self {
+            *self = Self::Bytes(std::mem::take(bytes));
+        }
+    }
+
+    /// Returns true if the value differs from what it [implies](shape).
+    pub(crate) fn has_shape(&self) -> bool {
+        match self {
+            Self::Bytes(bytes) => str::from_utf8(bytes).is_ok(),
+            Self::Table(table) => table.has_shape(),
+            _ => false,
+        }
+    }
+
+    /// Returns true if a language without shapes can't tell the values apart.
+    #[cfg(feature = "store")]
+    pub(crate) fn looks_like(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Table(a), Self::Table(b)) => a.looks_like(b),
+            (Self::String(a) | Self::Bytes(a), Self::String(b) | Self::Bytes(b)) => a == b,
+            _ => self == other,
+        }
+    }
+
     /// Returns the name of the type: `boolean`, `integer`, `float`, `string` or `table`.
     #[must_use]
     pub const fn type_name(&self) -> &'static str {
@@ -53,7 +84,7 @@ impl Value {
             Self::Boolean(_) => "boolean",
             Self::Integer(_) => "integer",
             Self::Float(_) => "float",
-            Self::String(_) => "string",
+            Self::String(_) | Self::Bytes(_) => "string",
             Self::Table(_) => "table",
         }
     }
@@ -79,7 +110,7 @@ impl Value {
     /// Returns the bytes of a string, or None for another type.
     #[must_use]
     pub fn as_bytes(&self) -> Option<&[u8]> {
-        if let Self::String(s) = self { Some(s) } else { None }
+        if let Self::String(s) | Self::Bytes(s) = self { Some(s) } else { None }
     }
 
     /// Returns the text of a string, or None if it is not UTF-8 or the value has another type.
@@ -101,7 +132,10 @@ impl PartialEq for Value {
             (Self::Boolean(a), Self::Boolean(b)) => a == b,
             (Self::Integer(a), Self::Integer(b)) => a == b,
             (Self::Float(a), Self::Float(b)) => canonical_bits(*a) == canonical_bits(*b),
-            (Self::String(a), Self::String(b)) => a == b,
+            (Self::String(a), Self::String(b)) | (Self::Bytes(a), Self::Bytes(b)) => a == b,
+            (Self::String(a), Self::Bytes(b)) | (Self::Bytes(a), Self::String(b)) => {
+                a == b && str::from_utf8(a).is_err()
+            }
             (Self::Table(a), Self::Table(b)) => a == b,
             _ => false,
         }
@@ -110,14 +144,17 @@ impl PartialEq for Value {
 
 impl Eq for Value {}
 
-/// Prints the value in the syntax of Lua.
+/// Prints the value in the syntax of Lua, with `null`, `[]` and `b"..."` for what Lua lacks.
 impl fmt::Debug for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Boolean(b) => write!(f, "{b}"),
             Self::Integer(i) => write!(f, "{i}"),
             Self::Float(x) => write!(f, "{x:?}"),
-            Self::String(s) => write_bytes(f, s),
+            Self::String(s) | Self::Bytes(s) => {
+                f.write_str(if self.has_shape() { "b" } else { "" })?;
+                write_bytes(f, s)
+            }
             Self::Table(t) => write!(f, "{t:?}"),
         }
     }

@@ -1,178 +1,48 @@
-//! Tables with the semantics of Lua: lists and maps in one type.
+//! Tables: lists and maps in one type, as in Lua, together with their [shapes](super::shape).
 //!
-//! The array part contains the values of the keys 1 to n, and a map contains all other keys.
+//! The array part contains the values of the keys 1 to n, and a map contains all other keys. The few
+//! tables that have nulls, or whose keys don't imply their kind, keep that beside these contents.
 //!
 //! A table from a store or a parser is *packed*: it is only its encoding, until a method looks into it.
 //! A server, an import or a copy passes such a table on, and never pays for the tree.
 //!
-//! **Invariant:** the map never contains the key n + 1. Equal tables therefore have equal parts, no
-//! matter in which order their keys were inserted.
+//! **Invariants:**
+//! - The map never contains the key n + 1. Equal tables therefore have equal parts, no matter in which
+//!   order their keys were inserted.
+//! - No key has both a value and a null.
+
+mod unpack;
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
+use std::{fmt, iter, mem};
 
-use bytes::Bytes;
+use super::shape::SplitEncoding;
+use super::{TableKey, Value};
 
-use super::view::{Cursor, Scalar};
-use super::{Value, write_bytes};
-
-/// The smallest float above all `i64` numbers.
-const TWO_TO_63: f64 = 9_223_372_036_854_775_808.0;
-
-/// A key of a table. Keys are ordered by type (booleans, integers, floats, strings), then by value.
-#[derive(Clone)]
-pub enum TableKey {
-    /// True or false.
-    Boolean(bool),
-    /// An integer.
-    Integer(i64),
-    /// A float that is neither NaN nor equal to an integer. Create it with [`TableKey::float`].
-    Float(f64),
-    /// A byte string.
-    String(Bytes),
-}
-
-impl TableKey {
-    /// Creates a key from a float. As in Lua, `2.0` is the integer key 2. Returns None for NaN, which
-    /// cannot be a key.
-    #[must_use]
-    pub fn float(float: f64) -> Option<Self> {
-        if float.is_nan() {
-            return None;
-        }
-        if float.fract() == 0.0 && (-TWO_TO_63..TWO_TO_63).contains(&float) {
-            return Some(Self::Integer(float as i64));
-        }
-        Some(Self::Float(float))
-    }
-
-    /// Converts a value to a key. Returns None for NaN and for a table, which cannot be keys.
-    #[cfg(any(feature = "grpc", feature = "lua-api", feature = "serde"))]
-    pub(crate) fn from_value(value: Value) -> Option<Self> {
-        match value {
-            Value::Boolean(boolean) => Some(Self::Boolean(boolean)),
-            Value::Integer(integer) => Some(Self::Integer(integer)),
-            Value::Float(float) => Self::float(float),
-            Value::String(bytes) => Some(Self::String(bytes)),
-            Value::Table(_) => None,
-        }
-    }
-
-    /// Returns the Lua syntax that reads this key of a table: `.name`, `[3]` or `["a b"]`.
-    #[must_use]
-    pub fn path_step(&self) -> String {
-        if let Self::String(bytes) = self
-            && let Ok(text) = std::str::from_utf8(bytes)
-            && is_lua_name(text)
-        {
-            return format!(".{text}");
-        }
-        format!("[{self:?}]")
-    }
-
-    /// Returns the key of a scalar that lies in `encoding`. A string shares its bytes.
-    pub(crate) fn of_scalar(scalar: Scalar<'_>, encoding: &Bytes) -> Self {
-        match scalar {
-            Scalar::Boolean(boolean) => Self::Boolean(boolean),
-            Scalar::Integer(integer) => Self::Integer(integer),
-            Scalar::Float(float) => Self::Float(float),
-            Scalar::String(string) => Self::String(encoding.slice_ref(string)),
-        }
-    }
-
-    #[inline]
-    pub(crate) fn as_scalar(&self) -> Scalar<'_> {
-        match self {
-            Self::Boolean(boolean) => Scalar::Boolean(*boolean),
-            Self::Integer(integer) => Scalar::Integer(*integer),
-            Self::Float(float) => Scalar::Float(*float),
-            Self::String(string) => Scalar::String(string),
-        }
-    }
-}
-
-fn is_lua_name(text: &str) -> bool {
-    text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
-}
-
-impl Ord for TableKey {
-    fn cmp(&self, other: &Self) -> Ordering {
-        self.as_scalar().cmp(&other.as_scalar())
-    }
-}
-
-impl PartialOrd for TableKey {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for TableKey {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other) == Ordering::Equal
-    }
-}
-
-impl Eq for TableKey {}
-
-impl fmt::Debug for TableKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Boolean(b) => write!(f, "{b}"),
-            Self::Integer(i) => write!(f, "{i}"),
-            Self::Float(x) => write!(f, "{x:?}"),
-            Self::String(s) => write_bytes(f, s),
-        }
-    }
-}
-
-impl From<bool> for TableKey {
-    fn from(key: bool) -> Self {
-        Self::Boolean(key)
-    }
-}
-
-impl From<i64> for TableKey {
-    fn from(key: i64) -> Self {
-        Self::Integer(key)
-    }
-}
-
-impl From<i32> for TableKey {
-    fn from(key: i32) -> Self {
-        Self::Integer(key.into())
-    }
-}
-
-impl From<&str> for TableKey {
-    fn from(key: &str) -> Self {
-        Self::String(Bytes::copy_from_slice(key.as_bytes()))
-    }
-}
-
-impl From<String> for TableKey {
-    fn from(key: String) -> Self {
-        Self::String(key.into())
-    }
-}
-
-impl From<Bytes> for TableKey {
-    fn from(key: Bytes) -> Self {
-        Self::String(key)
-    }
-}
-
-/// A table of values. Reading and inserting a key takes O(1) time in the array part, and O(log n) for
+/// A list or map of values. Reading and inserting a key takes O(1) time in the array part, and O(log n) for
 /// other keys.
+///
+/// A key that is null has no value, so only [`members`](Self::members), [`nulls`](Self::nulls) and
+/// [`is_null`](Self::is_null) show it.
+///
+/// ```
+/// use plimsoll::Table;
+///
+/// let mut job = Table::new();
+/// job.insert("tags", Table::list());
+/// job.insert_null("owner");
+/// assert_eq!((job.get("owner"), job.is_null("owner")), (None, true));
+/// assert_eq!(format!("{job:?}"), r#"{["owner"] = null, ["tags"] = []}"#);
+/// ```
 #[derive(Clone)]
 pub struct Table(Form);
 
 #[derive(Clone)]
 enum Form {
-    Unpacked(Contents),
+    Plain(Contents),
+    Marked(Box<Marked>),
     Packed(Arc<Packed>),
 }
 
@@ -182,63 +52,105 @@ struct Contents {
     map: BTreeMap<TableKey, Value>,
 }
 
+#[derive(Clone)]
+struct Marked {
+    contents: Contents,
+    nulls: BTreeSet<TableKey>,
+    /// Counts while the keys are 1 to n. Without it, such a table is a list unless it is empty.
+    is_list: Option<bool>,
+}
+
 struct Packed {
-    /// Valid encoding of the table, within the limits and without a shape.
-    encoding: Bytes,
-    contents: OnceLock<Contents>,
+    encoding: SplitEncoding,
+    unpacked: OnceLock<Table>,
 }
 
 impl Contents {
-    /// Decodes a whole table. Its strings share the bytes of the encoding.
-    fn unpack(encoding: &Bytes) -> Self {
-        let mut cursor = Cursor::new(encoding);
-        assert!(cursor.enter_table(), "only a table is packed");
-        Self::read(&mut cursor, encoding)
+    /// Returns the index in the array part that a key has, or would have if that part were long enough.
+    fn index_of(key: &TableKey) -> Option<usize> {
+        let TableKey::Integer(position) = key else { return None };
+        usize::try_from(*position).ok()?.checked_sub(1)
     }
 
-    /// Decodes the table whose tag the cursor has read.
-    fn read(cursor: &mut Cursor<'_>, encoding: &Bytes) -> Self {
-        let read_value = |cursor: &mut Cursor<'_>| match cursor.enter_table() {
-            true => Value::Table(Table(Form::Unpacked(Self::read(cursor, encoding)))),
-            false => Value::of_scalar(cursor.valid_scalar(), encoding),
-        };
-        let array = (0..cursor.valid_count()).map(|_| read_value(cursor)).collect();
-        let mut map = BTreeMap::new();
-        for _ in 0..cursor.valid_count() {
-            let key = TableKey::of_scalar(cursor.valid_scalar(), encoding);
-            map.insert(key, read_value(cursor));
+    fn get(&self, key: &TableKey) -> Option<&Value> {
+        let item = Self::index_of(key).and_then(|index| self.array.get(index));
+        item.or_else(|| self.map.get(key))
+    }
+
+    fn get_mut(&mut self, key: &TableKey) -> Option<&mut Value> {
+        let item = Self::index_of(key).and_then(|index| self.array.get_mut(index));
+        item.or_else(|| self.map.get_mut(key))
+    }
+
+    fn insert(&mut self, key: TableKey, value: Value) {
+        match Self::index_of(&key).map(|index| (index, index.cmp(&self.array.len()))) {
+            Some((index, Ordering::Less)) => self.array[index] = value,
+            Some((_, Ordering::Equal)) => self.push(value),
+            _ => _ = self.map.insert(key, value),
         }
-        Self { array, map }
+    }
+
+    fn push(&mut self, value: Value) {
+        self.array.push(value);
+        // If the new item has closed a gap, move the items after the gap from the map to the array.
+        while !self.map.is_empty() {
+            match self.map.remove(&TableKey::position(self.array.len() + 1)) {
+                Some(value) => self.array.push(value),
+                None => break,
+            }
+        }
+    }
+
+    fn remove(&mut self, key: &TableKey) {
+        match Self::index_of(key).filter(|index| *index < self.array.len()) {
+            Some(index) => {
+                let later_keys = (index + 2..).map(TableKey::position);
+                self.map.extend(later_keys.zip(self.array.drain(index..).skip(1)));
+            }
+            None => _ = self.map.remove(key),
+        }
     }
 }
 
 impl Table {
-    /// Creates an empty table.
+    /// Creates an empty table. It is a list while it has exactly the keys 1 to n, and otherwise a map.
     #[must_use]
     pub const fn new() -> Self {
-        Self(Form::Unpacked(Contents { array: Vec::new(), map: BTreeMap::new() }))
+        Self(Form::Plain(Contents { array: Vec::new(), map: BTreeMap::new() }))
     }
 
-    /// Wraps the valid encoding of a table.
-    pub(crate) fn packed(encoding: Bytes) -> Self {
-        Self(Form::Packed(Arc::new(Packed { encoding, contents: OnceLock::new() })))
+    /// Creates an empty list, which is `[]` in JSON.
+    #[must_use]
+    pub fn list() -> Self {
+        let mut list = Self::new();
+        list.set_is_list(true);
+        list
+    }
+
+    /// Wraps the encoding of a table.
+    pub(crate) fn packed(encoding: SplitEncoding) -> Self {
+        Self(Form::Packed(Arc::new(Packed { encoding, unpacked: OnceLock::new() })))
     }
 
     /// Returns the encoding of a packed table.
-    pub(crate) fn encoding(&self) -> Option<&Bytes> {
-        match &self.0 {
-            Form::Unpacked(_) => None,
-            Form::Packed(packed) => Some(&packed.encoding),
-        }
+    pub(crate) fn encoding(&self) -> Option<&SplitEncoding> {
+        if let Form::Packed(packed) = &self.0 { Some(&packed.encoding) } else { None }
     }
 
     #[inline]
     fn contents(&self) -> &Contents {
         match &self.0 {
-            Form::Unpacked(contents) => contents,
-            Form::Packed(packed) => {
-                packed.contents.get_or_init(|| Contents::unpack(&packed.encoding))
-            }
+            Form::Plain(contents) => contents,
+            Form::Marked(marked) => &marked.contents,
+            Form::Packed(packed) => packed.table().contents(),
+        }
+    }
+
+    fn marked(&self) -> Option<&Marked> {
+        match &self.0 {
+            Form::Plain(_) => None,
+            Form::Marked(marked) => Some(marked),
+            Form::Packed(packed) => packed.table().marked(),
         }
     }
 
@@ -246,68 +158,98 @@ impl Table {
     #[inline]
     fn contents_mut(&mut self) -> &mut Contents {
         if let Form::Packed(packed) = &mut self.0 {
-            let own_contents = Arc::get_mut(packed).and_then(|packed| packed.contents.take());
-            let contents = own_contents.unwrap_or_else(|| Contents::unpack(&packed.encoding));
-            self.0 = Form::Unpacked(contents);
+            let own_table = Arc::get_mut(packed).and_then(|packed| packed.unpacked.take());
+            *self = own_table.unwrap_or_else(|| Self::unpack(&packed.encoding));
         }
         match &mut self.0 {
-            Form::Unpacked(contents) => contents,
+            Form::Plain(contents) => contents,
+            Form::Marked(marked) => &mut marked.contents,
             Form::Packed(_) => unreachable!("the table was unpacked above"),
         }
     }
 
-    /// Inserts a key, or replaces its value.
+    fn marked_mut(&mut self) -> &mut Marked {
+        self.contents_mut();
+        if let Form::Plain(contents) = &mut self.0 {
+            let marked =
+                Marked { contents: mem::take(contents), nulls: BTreeSet::new(), is_list: None };
+            self.0 = Form::Marked(Box::new(marked));
+        }
+        match &mut self.0 {
+            Form::Marked(marked) => marked,
+            _ => unreachable!("the table was marked above"),
+        }
+    }
+
+    /// Inserts a key, or replaces its value or its null.
     ///
     /// # Panics
     /// If the key is NaN.
     pub fn insert(&mut self, key: impl Into<TableKey>, value: impl Into<Value>) {
-        let value = value.into();
-        let key = match key.into() {
-            TableKey::Float(float) => TableKey::float(float).expect("a table key cannot be NaN"),
-            key => key,
-        };
-        let contents = self.contents_mut();
-        if let TableKey::Integer(i) = key
-            && let Ok(position) = usize::try_from(i)
-            && position >= 1
-        {
-            match position.cmp(&(contents.array.len() + 1)) {
-                Ordering::Less => contents.array[position - 1] = value,
-                Ordering::Equal => self.push(value),
-                Ordering::Greater => {
-                    contents.map.insert(key, value);
-                }
-            }
-            return;
+        let key = normalized(key.into());
+        if self.marked().is_some() {
+            self.marked_mut().nulls.remove(&key);
         }
-        contents.map.insert(key, value);
+        self.contents_mut().insert(key, value.into());
     }
 
-    /// Appends a value under the first unused positive integer key.
+    /// Makes an item or member null, and removes its value.
+    ///
+    /// # Panics
+    /// If the key is NaN.
+    pub fn insert_null(&mut self, key: impl Into<TableKey>) {
+        let (key, marked) = (normalized(key.into()), self.marked_mut());
+        marked.contents.remove(&key);
+        marked.nulls.insert(key);
+    }
+
+    /// Appends a value to a list, after its nulls too. In a map, it gets the first positive integer key without a value.
     pub fn push(&mut self, value: impl Into<Value>) {
-        let contents = self.contents_mut();
-        contents.array.push(value.into());
-        // If the new item has closed a gap, move the items after the gap from the map to the array.
-        while !contents.map.is_empty() {
-            let next = i64::try_from(contents.array.len() + 1).expect("a table fits in memory");
-            match contents.map.remove(&TableKey::Integer(next)) {
-                Some(value) => contents.array.push(value),
-                None => break,
-            }
+        let is_list_with_nulls = self.null_count() > 0 && self.is_list();
+        let length =
+            if is_list_with_nulls { self.len() + self.null_count() } else { self.array().len() };
+        self.insert(TableKey::position(length + 1), value);
+    }
+
+    /// Makes a table with exactly the keys 1 to n, or without keys, a list or a map. Any other table stays a map.
+    pub fn set_is_list(&mut self, is_list: bool) {
+        if self.is_list() != is_list && self.has_only_positions() {
+            self.marked_mut().is_list = Some(is_list);
         }
     }
 
-    /// Returns the value of a key.
+    /// Returns true for a list, and false for a map.
+    #[must_use]
+    pub fn is_list(&self) -> bool {
+        let Some(marked) = self.marked() else { return self.implies_list() };
+        self.has_only_positions() && marked.is_list.unwrap_or(self.len() + marked.nulls.len() > 0)
+    }
+
+    /// Returns true if the table is a list to a language without shapes.
+    pub(crate) fn implies_list(&self) -> bool {
+        !self.array().is_empty() && self.contents().map.is_empty()
+    }
+
+    /// Returns true if the keys, with those of the nulls, are exactly 1 to n.
+    fn has_only_positions(&self) -> bool {
+        // The keys are distinct, so it is enough that none is outside that range.
+        let positions = TableKey::Integer(1)..=TableKey::position(self.len() + self.null_count());
+        let (keys, nulls) = (self.contents().map.keys(), self.nulls());
+        let ends = [keys.clone().next(), keys.clone().next_back()];
+        let null_ends = [nulls.clone().next(), nulls.clone().next_back()];
+        ends.into_iter().chain(null_ends).flatten().all(|key| positions.contains(key))
+    }
+
+    /// Returns the value of a key, or None if the key is absent or null.
     #[must_use]
     pub fn get(&self, key: impl Into<TableKey>) -> Option<&Value> {
-        let key = key.into();
-        if let TableKey::Integer(i) = key
-            && let Ok(position) = usize::try_from(i)
-            && (1..=self.contents().array.len()).contains(&position)
-        {
-            return self.contents().array.get(position - 1);
-        }
-        self.contents().map.get(&key)
+        self.contents().get(&key.into())
+    }
+
+    /// Returns true if a key is null, and false if it has a value or is absent.
+    #[must_use]
+    pub fn is_null(&self, key: impl Into<TableKey>) -> bool {
+        self.marked().is_some_and(|marked| marked.nulls.contains(&key.into()))
     }
 
     /// Returns the array part: the values of the consecutive keys 1 to n.
@@ -321,17 +263,85 @@ impl Table {
         self.contents().map.iter()
     }
 
-    /// Returns the number of keys.
+    /// Returns the keys that are null, in order.
+    pub fn nulls(&self) -> impl DoubleEndedIterator<Item = &TableKey> + Clone {
+        self.marked().map(|marked| marked.nulls.iter()).unwrap_or_default()
+    }
+
+    pub(crate) fn null_count(&self) -> usize {
+        self.marked().map_or(0, |marked| marked.nulls.len())
+    }
+
+    /// Returns all items or members, sorted by key. A null has no value.
+    pub fn members(&self) -> impl Iterator<Item = (TableKey, Option<&Value>)> {
+        let items = (1..).map(TableKey::Integer).zip(self.array().iter().map(Some));
+        let others = self.non_array_pairs().map(|(key, value)| (key.clone(), Some(value)));
+        merged(merged(items, others), self.nulls().map(|key| (key.clone(), None)))
+    }
+
+    /// Returns the number of keys that have a value.
     #[must_use]
     pub fn len(&self) -> usize {
         self.contents().array.len() + self.contents().map.len()
     }
 
-    /// Returns true if the table has no keys.
+    /// Returns true if no key has a value.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
+
+    fn values(&self) -> impl Iterator<Item = &Value> {
+        self.array().iter().chain(self.contents().map.values())
+    }
+
+    /// Returns true if the table or one of its values differs from what it implies.
+    pub(crate) fn has_shape(&self) -> bool {
+        match self.encoding() {
+            Some(encoding) => !encoding.shape.is_empty(),
+            None => {
+                self.null_count() > 0
+                    || self.is_list() != self.implies_list()
+                    || self.values().any(Value::has_shape)
+            }
+        }
+    }
+
+    /// Returns true if a language without shapes can't tell the tables apart.
+    #[cfg(feature = "store")]
+    pub(crate) fn looks_like(&self, other: &Self) -> bool {
+        if let (Some(own), Some(others)) = (self.encoding(), other.encoding()) {
+            return own.value == others.value;
+        }
+        self.array().len() == other.array().len()
+            && self.contents().map.keys().eq(other.contents().map.keys())
+            && self.values().zip(other.values()).all(|(own, others)| own.looks_like(others))
+    }
+}
+
+impl Packed {
+    fn table(&self) -> &Table {
+        self.unpacked.get_or_init(|| Table::unpack(&self.encoding))
+    }
+}
+
+fn normalized(key: TableKey) -> TableKey {
+    match key {
+        TableKey::Float(float) => TableKey::float(float).expect("a table key cannot be NaN"),
+        key => key,
+    }
+}
+
+/// Merges two sequences that are sorted by key.
+fn merged<T>(
+    left: impl Iterator<Item = (TableKey, T)>,
+    right: impl Iterator<Item = (TableKey, T)>,
+) -> impl Iterator<Item = (TableKey, T)> {
+    let (mut left, mut right) = (left.peekable(), right.peekable());
+    iter::from_fn(move || {
+        let comes_first = |(key, _): &(TableKey, T)| right.peek().is_none_or(|next| *key < next.0);
+        left.next_if(comes_first).or_else(|| right.next())
+    })
 }
 
 impl Default for Table {
@@ -345,7 +355,11 @@ impl PartialEq for Table {
         match (self.encoding(), other.encoding()) {
             // Equal tables have equal encodings, so two packed ones stay packed.
             (Some(own), Some(others)) => own == others,
-            _ => self.contents() == other.contents(),
+            _ => {
+                self.contents() == other.contents()
+                    && self.nulls().eq(other.nulls())
+                    && self.is_list() == other.is_list()
+            }
         }
     }
 }
@@ -354,15 +368,30 @@ impl Eq for Table {}
 
 impl fmt::Debug for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("{")?;
-        let mut separator = "";
-        for value in &self.contents().array {
-            write!(f, "{separator}{value:?}")?;
-            separator = ", ";
+        let is_list = self.is_list();
+        if is_list && self.members().next().is_none() {
+            return f.write_str("[]");
         }
-        for (key, value) in &self.contents().map {
-            write!(f, "{separator}[{key:?}] = {value:?}")?;
-            separator = ", ";
+        // A map that looks like a list shows its keys.
+        let bare_count = match (is_list, self.implies_list()) {
+            (true, _) => self.len() + self.null_count(),
+            (false, true) => 0,
+            (false, false) => self.array().len(),
+        };
+        let bare_keys = TableKey::Integer(1)..=TableKey::position(bare_count);
+        let bare = self.members().filter(|(key, _)| bare_keys.contains(key));
+        let others = self.members().filter(|(key, _)| !bare_keys.contains(key));
+
+        f.write_str("{")?;
+        for (index, (key, value)) in bare.chain(others).enumerate() {
+            f.write_str(if index == 0 { "" } else { ", " })?;
+            if index >= bare_count {
+                write!(f, "[{key:?}] = ")?;
+            }
+            match value {
+                Some(value) => write!(f, "{value:?}")?,
+                None => f.write_str("null")?,
+            }
         }
         f.write_str("}")
     }
@@ -380,6 +409,8 @@ impl<K: Into<TableKey>, V: Into<Value>> FromIterator<(K, V)> for Table {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     #[test]
@@ -394,7 +425,10 @@ mod tests {
     #[test]
     fn change_of_a_packed_table_drops_its_encoding_and_spares_its_clones() {
         // The encoding of `{true}`.
-        let original = Table::packed(Bytes::from_static(&[6, 1, 2, 0]));
+        let original = Table::packed(SplitEncoding {
+            value: Bytes::from_static(&[6, 1, 2, 0]),
+            shape: Bytes::new(),
+        });
         let mut shared = original.clone();
         let mut alone = Table::packed(original.encoding().unwrap().clone());
         for table in [&mut shared, &mut alone] {
@@ -407,16 +441,32 @@ mod tests {
     }
 
     #[test]
-    fn float_key_with_an_integral_value_becomes_an_integer() {
-        assert_eq!(TableKey::float(2.0), Some(TableKey::Integer(2)));
-        assert_eq!(TableKey::float(-0.0), Some(TableKey::Integer(0)));
-        assert_eq!(TableKey::float(f64::NAN), None);
-        for float in [0.5, f64::INFINITY, 9.3e18, -9.3e18] {
-            assert!(matches!(TableKey::float(float), Some(TableKey::Float(_))), "{float}");
+    fn key_has_either_a_value_or_a_null() {
+        let full = Table::from_iter([(1, "a"), (2, "b"), (3, "c")]);
+        let mut list = full.clone();
+        list.insert_null(2);
+        assert_eq!(format!("{list:?}"), r#"{"a", null, "c"}"#);
+        assert_eq!((list.get(2), list.array().len(), list.is_list()), (None, 1, true));
+
+        let mut longer = list.clone();
+        longer.push("d");
+        assert_eq!(format!("{longer:?}"), r#"{"a", null, "c", "d"}"#);
+        list.insert(2, "b");
+        assert_eq!(list, full);
+    }
+
+    #[test]
+    fn only_a_table_without_gaps_or_names_is_a_list() {
+        assert_ne!(Table::list(), Table::new());
+        for key in [TableKey::from(0), 2.into(), "a".into(), true.into()] {
+            let (mut with_value, mut with_null) = (Table::list(), Table::list());
+            with_value.insert(key.clone(), 1);
+            with_null.insert_null(key.clone());
+            assert!(!with_value.is_list() && !with_null.is_list(), "{key:?}");
         }
-        assert_eq!(
-            TableKey::float(-9_223_372_036_854_775_808.0),
-            Some(TableKey::Integer(i64::MIN))
-        );
+        let mut numbered = Table::from_iter([(1, "a")]);
+        numbered.set_is_list(false);
+        numbered.push("b");
+        assert_eq!(format!("{numbered:?}"), r#"{[1] = "a", [2] = "b"}"#);
     }
 }

@@ -23,11 +23,11 @@ use crate::core::raft::log_time::LeaderClock;
 use crate::core::supervisor::Role;
 use crate::core::types::clock::{Clock as _, UnixMillis};
 use crate::core::types::entry::{
-    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes, Version,
+    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, ReadPurpose, Version,
 };
 use crate::core::types::error::{Cause, Error, ErrorKind, Outcome, Result};
 use crate::core::types::keyspace::Keyspace;
-use crate::core::types::value::{Shape, Value};
+use crate::core::types::value::Value;
 use crate::network::cluster::ClusterAccess;
 use crate::network::node::{SavedMachine, read_machine, read_replica};
 use crate::stores::store::warning::warn_caller;
@@ -292,10 +292,6 @@ impl Store for ReplicatedStore {
         self.kind == Kind::Raft
     }
 
-    async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
-        Ok(self.read(key).await?.found)
-    }
-
     async fn has(&self, key: &Key) -> Result<bool> {
         let read = |source| async move {
             match source {
@@ -307,19 +303,15 @@ impl Store for ReplicatedStore {
         self.reading(read).await
     }
 
-    async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
+    async fn read(&self, key: &Key, purpose: ReadPurpose) -> Result<Read<Option<Entry>>> {
         let read = |source| async move {
             match source {
-                Source::Node(route) => self.store_on(&route).await.read(key).await,
+                Source::Node(route) => self.store_on(&route).await.read(key, purpose).await,
                 Source::Files(saved) => saved.read(key),
                 Source::Empty => Ok(self.nothing_found()),
             }
         };
         self.reading(read).await
-    }
-
-    async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
-        Ok(self.read_page(query, rights).await?.found)
     }
 
     async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
@@ -365,18 +357,8 @@ impl Store for ReplicatedStore {
     }
 
     async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
-        self.put_shaped(key, value, &Shape::Implied, options).await
-    }
-
-    async fn put_shaped(
-        &self,
-        key: Key,
-        value: Value,
-        shape: &Shape,
-        options: PutOptions,
-    ) -> Result<Entry> {
         let (call, store) = self.writing().await?;
-        call.finish(store.put_shaped(key, value, shape, options).await).await
+        call.finish(store.put(key, value, options).await).await
     }
 
     async fn delete(&self, key: &Key, if_version: Option<Version>) -> Result<bool> {
@@ -388,28 +370,15 @@ impl Store for ReplicatedStore {
         call.finish(store.delete(key, if_version).await).await
     }
 
-    async fn transact(&self, operations: &[Operation]) -> Result<Vec<OperationResult>> {
-        self.transact_shaped(None, operations, &Shapes::default()).await
-    }
-
-    async fn transact_once(
-        &self,
-        stamp: SessionStamp,
-        operations: &[Operation],
-    ) -> Result<Vec<OperationResult>> {
-        self.transact_shaped(Some(stamp), operations, &Shapes::default()).await
-    }
-
-    async fn transact_shaped(
+    async fn transact(
         &self,
         stamp: Option<SessionStamp>,
         operations: &[Operation],
-        shapes: &Shapes,
     ) -> Result<Vec<OperationResult>> {
         // An earlier copy with this stamp may have been executed.
         let outcome = if stamp.is_some() { Outcome::Unknown } else { Outcome::None };
         let (call, store) = self.writing().await.map_err(|error| in_doubt_if(outcome, error))?;
-        call.finish(store.transact_shaped(stamp, operations, shapes).await).await
+        call.finish(store.transact(stamp, operations).await).await
     }
 
     async fn resolve(&self, operation: &str, rights: &Rights) -> Result<ResolvedWrite> {

@@ -16,7 +16,7 @@ use crate::core::raft::log_time::LeaderClock;
 use crate::core::supervisor::Role;
 use crate::core::types::clock::Clock as _;
 use crate::core::types::clock::UnixMillis;
-use crate::core::types::entry::{Change, Shapes, Version};
+use crate::core::types::entry::{Change, Version};
 use crate::core::types::error::{Cause, Error, ErrorKind, Result};
 use crate::stores::engine::node::OpenNode;
 use crate::stores::engine::supervised::PATIENCE;
@@ -190,13 +190,6 @@ impl ChangeSource for Following {
         let cause = Error::unavailable(source.obstacle()?);
         Some(self.request.store.node.explain(route.as_deref(), cause).message().to_owned())
     }
-
-    fn shapes(&self) -> Shapes {
-        match &self.current {
-            Current::Open((source, _)) => source.shapes(),
-            Current::Opening(_) => Shapes::default(),
-        }
-    }
 }
 
 impl FileChanges {
@@ -270,9 +263,5 @@ impl ChangeSource for FileChanges {
 
     fn position(&self) -> Option<Version> {
         self.cursor.as_ref().map(WatchCursor::last_scanned_version)
-    }
-
-    fn shapes(&self) -> Shapes {
-        self.cursor.as_ref().map(WatchCursor::shapes).unwrap_or_default()
     }
 }

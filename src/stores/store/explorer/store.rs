@@ -14,13 +14,13 @@ use crate::core::kv::{
 use crate::core::policy::Rights;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{
-    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, Shapes,
+    Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, ReadPurpose,
     StampVersion, Version,
 };
 use crate::core::types::error::{Error, Result};
 use crate::core::types::hlc::HybridTime;
 use crate::core::types::keyspace::Keyspace;
-use crate::core::types::value::{Shape, Value};
+use crate::core::types::value::Value;
 use crate::stores::store::paging::page_from;
 use crate::stores::store::raft::to_resolved_write;
 use crate::stores::store::state_machine::{to_entry, to_put_write, to_transaction};
@@ -168,24 +168,16 @@ impl Store for ExploredStore {
         matches!(self.info.backend, Backend::Memory | Backend::KvRaft)
     }
 
-    async fn entry(&self, key: &Key) -> Result<Option<Entry>> {
-        Ok(self.read(key).await?.found)
-    }
-
-    async fn read(&self, key: &Key) -> Result<Read<Option<Entry>>> {
+    async fn read(&self, key: &Key, _: ReadPurpose) -> Result<Read<Option<Entry>>> {
         self.check_length(key)?;
         self.look(Ask::Read(QualifiedKey::new(&self.keyspace, key)), |machine, now, run| {
             let found = machine.unpack(KeyRef::new(&self.keyspace, key), now);
             let found = found
                 .map(|stored| to_entry(key.clone(), stored))
-                .map(|(entry, shape)| (self.show(entry, run), shape));
-            Ok(Read::of_entry(found, self.position(machine)))
+                .map(|entry| self.show(entry, run));
+            Ok(Read::new(found, self.position(machine)))
         })
         .await
-    }
-
-    async fn list(&self, query: &ListQuery, rights: &Rights) -> Result<Page> {
-        Ok(self.read_page(query, rights).await?.found)
     }
 
     async fn read_page(&self, query: &ListQuery, rights: &Rights) -> Result<Read<Page>> {
@@ -195,7 +187,7 @@ impl Store for ExploredStore {
             let entries = page.items.into_iter().map(|(key, it)| to_entry(key, it));
             Ok(page_from(
                 query,
-                entries.map(|(entry, shape)| (self.show(entry, run), shape)),
+                entries.map(|entry| self.show(entry, run)),
                 page.has_more,
                 self.position(machine),
             ))
@@ -204,18 +196,8 @@ impl Store for ExploredStore {
     }
 
     async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
-        self.put_shaped(key, value, &Shape::Implied, options).await
-    }
-
-    async fn put_shaped(
-        &self,
-        key: Key,
-        value: Value,
-        shape: &Shape,
-        options: PutOptions,
-    ) -> Result<Entry> {
         self.check_length(&key)?;
-        match self.write_one(to_put_write(&self.keyspace, &key, &value, shape, options)?).await? {
+        match self.write_one(to_put_write(&self.keyspace, &key, &value, options)?).await? {
             ResolvedWrite::Put(entry) => Ok(self.disguise(entry)),
             _ => unreachable!("a put returns its entry"),
         }
@@ -227,13 +209,12 @@ impl Store for ExploredStore {
         Ok(self.write_one(Write::Delete { key, if_version }).await? == ResolvedWrite::Deleted(true))
     }
 
-    async fn transact_shaped(
+    async fn transact(
         &self,
         _: Option<SessionStamp>,
         operations: &[Operation],
-        shapes: &Shapes,
     ) -> Result<Vec<OperationResult>> {
-        let command = Command::new(to_transaction(&self.keyspace, operations, shapes)?);
+        let command = Command::new(to_transaction(&self.keyspace, operations)?);
         match self.write(Ask::Write(Arc::new(command))).await? {
             ResolvedWrite::Transacted(results) => Ok(results),
             _ => unreachable!("a transaction returns its results"),
@@ -293,10 +274,6 @@ impl ChangeSource for Changes {
 
     fn position(&self) -> Option<Version> {
         Some(self.cursor.last_scanned_version())
-    }
-
-    fn shapes(&self) -> Shapes {
-        self.cursor.shapes()
     }
 }
 

@@ -6,11 +6,11 @@ use crate::adapters::json;
 use crate::core::kv_api::{Cursor, Expiry, Namespace, Namespaces, PutOptions, Query, Record};
 use crate::core::types::clock::{Clock as _, UnixMillis};
 use crate::core::types::entry::{
-    self, Condition, Entry, Key, ListQuery, Operation, OperationResult, Shapes, Ttl,
+    self, Condition, Entry, Key, ListQuery, Operation, OperationResult, Ttl,
 };
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX, TRANSACTION_OPERATIONS_MAX};
-use crate::core::types::value::{Encoded, Shape, Value};
+use crate::core::types::value::{Encoded, Value};
 use crate::network::protocol::StoreKind;
 use crate::stores::config::Config;
 use crate::stores::engine::Plimsoll;
@@ -129,8 +129,7 @@ impl Pages {
         match self {
             Self::OfOneMoment(scan) => {
                 let Some(read) = scan.next().await? else { return Ok(None) };
-                let items =
-                    read.found.into_iter().map(|entry| Item::from_entry(entry, &read.shapes));
+                let items = read.found.into_iter().map(Item::from_entry);
                 Ok(Some(items.collect()))
             }
             Self::Separate { source, prefix, cursor } => {
@@ -167,7 +166,6 @@ pub(super) struct Item {
     pub key: Bytes,
     /// The entry's value. Values from a `KV` namespace are always strings.
     pub value: Value,
-    pub shape: Shape,
     /// JSON metadata, which only entries of `KV` namespaces can have.
     pub metadata: Option<Bytes>,
     pub expires_at: Option<UnixMillis>,
@@ -175,7 +173,7 @@ pub(super) struct Item {
 
 /// An entry that was converted for the destination of the copy, and is ready to be written.
 pub(super) enum ConvertedEntry {
-    ForStore { key: Key, value: Value, shape: Shape, expires_at: Option<UnixMillis>, size: usize },
+    ForStore { key: Key, value: Value, expires_at: Option<UnixMillis>, size: usize },
     ForNamespace { key: Bytes, value: Bytes, options: PutOptions, is_rounded: bool },
 }
 
@@ -239,8 +237,7 @@ impl Endpoint {
                 let query = ListQuery::new().prefix(prefix).after(cursor).limit(PAGE_ITEMS_MAX);
                 let read = store.read_page(&query).await?;
                 let next = read.found.has_more.then(|| read.found.cursor.as_bytes().to_vec());
-                let items =
-                    read.found.items.into_iter().map(|it| Item::from_entry(it, &read.shapes));
+                let items = read.found.items.into_iter().map(Item::from_entry);
                 Ok((items.collect(), next))
             }
             Self::Namespace(namespace) => {
@@ -279,21 +276,20 @@ impl Endpoint {
                     return Err(Error::invalid("it has metadata, which a store can't hold"));
                 }
                 // Check that the value is within the limits of a store.
-                let size = item.key.len() + Encoded::with_shape(&item.value, &item.shape)?.len();
+                let size = item.key.len() + Encoded::new(&item.value)?.len();
                 let key = Key::from_bytes(&item.key)
                     .map_err(|error| error.context("only a namespace of KV can hold it"))?;
                 Ok(ConvertedEntry::ForStore {
                     key,
                     value: item.value.clone(),
-                    shape: item.shape.clone(),
                     expires_at: item.expires_at,
                     size,
                 })
             }
             Self::Namespace(namespace) => {
                 let value = match &item.value {
-                    Value::String(bytes) => bytes.clone(),
-                    value => plain_json(value, &item.shape)?,
+                    Value::String(bytes) | Value::Bytes(bytes) => bytes.clone(),
+                    value => plain_json(value)?,
                 };
                 let metadata = item.metadata.as_deref().map(text_of_metadata).transpose()?;
                 let expiry = match item.expires_at {
@@ -318,7 +314,7 @@ impl Endpoint {
         match (self, converted) {
             (Self::Store(store), ConvertedEntry::ForStore { key, .. }) => {
                 let read = store.read(key.as_str()).await?;
-                Ok(read.found.map(|entry| Item::from_entry(entry, &read.shapes)))
+                Ok(read.found.map(Item::from_entry))
             }
             (Self::Namespace(namespace), ConvertedEntry::ForNamespace { key, .. }) => {
                 Ok(namespace.get(key).await?.map(|record| Item::from_record(key, record)))
@@ -363,23 +359,22 @@ impl Endpoint {
 }
 
 async fn write_to_store(store: &StoreHandle, entries: &[ConvertedEntry]) -> Result<usize> {
-    let (mut puts, mut shapes, mut deadlines) = (Vec::new(), Shapes::default(), Vec::new());
+    let (mut puts, mut deadlines) = (Vec::new(), Vec::new());
     for entry in entries {
-        let ConvertedEntry::ForStore { key, value, shape, expires_at, .. } = entry else {
+        let ConvertedEntry::ForStore { key, value, expires_at, .. } = entry else {
             unreachable!("the entry was converted for another kind of endpoint");
         };
         let ttl = expires_at.map(|deadline| Ttl::until(deadline, RawWallClock.now()));
         let options = entry::PutOptions { ttl, condition: Condition::None };
         puts.push(Operation::Put { key: key.clone(), value: value.clone(), options });
-        shapes.insert(key, shape.clone());
         deadlines.push(*expires_at);
     }
     let results = match &puts[..] {
         [Operation::Put { key, value, options }] => {
-            let put = store.put_shaped(key.as_str(), value.clone(), shapes.packed(key), *options);
+            let put = store.put(key.as_str(), value.clone(), *options);
             vec![OperationResult::Put(put.await?)]
         }
-        _ => store.transact_shaped(&puts, &shapes).await?,
+        _ => store.transact(&puts).await?,
     };
     // A deadline that has passed during the write can't be kept.
     let now = RawWallClock.now();
@@ -391,10 +386,9 @@ async fn write_to_store(store: &StoreHandle, entries: &[ConvertedEntry]) -> Resu
 }
 
 impl Item {
-    fn from_entry(entry: Entry, shapes: &Shapes) -> Self {
-        let shape = shapes.packed(&entry.key).clone();
+    fn from_entry(entry: Entry) -> Self {
         let key = Bytes::copy_from_slice(entry.key.as_str().as_bytes());
-        Self { key, value: entry.value, shape, metadata: None, expires_at: entry.expires_at }
+        Self { key, value: entry.value, metadata: None, expires_at: entry.expires_at }
     }
 
     fn from_record(key: &Bytes, record: Record) -> Self {
@@ -402,13 +396,7 @@ impl Item {
             .expiration
             .map(|seconds| UnixMillis(u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000)));
         let value = Value::String(record.value);
-        Self {
-            key: key.clone(),
-            value,
-            shape: Shape::Implied,
-            metadata: record.metadata,
-            expires_at,
-        }
+        Self { key: key.clone(), value, metadata: record.metadata, expires_at }
     }
 
     /// Returns true if value and metadata equal those of the written entry.
@@ -427,8 +415,8 @@ impl Item {
 }
 
 /// Returns a value as JSON without tagged objects, or an error if it has no such form.
-fn plain_json(value: &Value, shape: &Shape) -> Result<Bytes> {
-    let text = String::from_utf8(json::payload::encode_shaped(value, shape)?);
+fn plain_json(value: &Value) -> Result<Bytes> {
+    let text = String::from_utf8(json::payload::encode(value)?);
     if let Some(text) = text.ok().filter(|text| !text.contains(r#"{"$plimsoll":""#)) {
         return Ok(text.into());
     }

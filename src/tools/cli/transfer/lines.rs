@@ -17,7 +17,7 @@ use crate::adapters::json::{self, envelope};
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::{KV_METADATA_BYTES_MAX, KV_VALUE_BYTES_MAX, PAYLOAD_BYTES_MAX};
-use crate::core::types::value::{Shape, Value};
+use crate::core::types::value::Value;
 use crate::tools::cli::output::json_of_bytes;
 
 /// Room for the largest value of `KV` with every byte escaped, and for its key and metadata.
@@ -27,12 +27,10 @@ const EXPECTED: &str = r#"write one object such as {"key":"k","value":1} on each
 
 /// Returns the line of an entry, without a line break.
 pub(super) fn encode(item: &Item) -> Result<String> {
-    let value = match (&item.value, &item.shape) {
+    let value = match &item.value {
         // A value of `KV` may exceed the limit of a payload.
-        (Value::String(bytes), Shape::Implied) => json_of_bytes(bytes),
-        (value, shape) => {
-            String::from_utf8(payload::encode_shaped(value, shape)?).expect("JSON is UTF-8")
-        }
+        Value::String(bytes) => json_of_bytes(bytes),
+        value => String::from_utf8(payload::encode(value)?).expect("JSON is UTF-8"),
     };
     let key = json_of_bytes(&item.key);
     let mut line = format!(r#"{{"key":{key},"value":{value}"#);
@@ -67,17 +65,17 @@ fn decode(line: &str) -> Result<Item> {
     json::check_numbers(value)?;
     // The shape may be over the limit, because a namespace of `KV` stores a document as text.
     let document = payload::decode_column(value.as_bytes(), JsonColumn::Text);
-    let (value, shape) = document.or_else(|error| {
+    let value = document.or_else(|error| {
         let problem = error.message().split(" at line 1 ").next().unwrap_or_default();
         let large = decode_bytes(value).ok_or_else(|| Error::invalid(problem));
-        large.map(|bytes| (Value::String(bytes), Shape::Implied))
+        large.map(Value::String)
     })?;
     let expires_at = expires_at.map(|text| match text.parse::<f64>() {
         Ok(seconds) if seconds >= 0.0 => Ok(UnixMillis((seconds * 1_000.0).round() as u64)),
         _ => Err(Error::invalid("expires_at is not a Unix time; write a number of seconds")),
     });
     let metadata = metadata.map(|text| Bytes::from(text.to_owned()));
-    Ok(Item { key, value, shape, metadata, expires_at: expires_at.transpose()? })
+    Ok(Item { key, value, metadata, expires_at: expires_at.transpose()? })
 }
 
 /// Reverses [`json_of_bytes`].

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ptr;
 
-use super::{Document, Part};
+use super::Part;
 use crate::core::types::value::{TableKey, Value};
 
 /// Pairs of a new and a stored table, by their addresses within the two documents.
@@ -47,7 +47,7 @@ pub struct Moves {
 }
 
 impl Moves {
-    pub(super) fn identities<'a>(&self, stored: &'a Document, new: &Document) -> Identities<'a> {
+    pub(super) fn identities<'a>(&self, stored: &'a Value, new: &Value) -> Identities<'a> {
         let stored = tables(stored, &self.stored);
         let new = tables(new, &self.new);
         let mut identities = Identities::default();
@@ -63,8 +63,8 @@ impl Moves {
 }
 
 /// Returns the tables by their numbers. A place that holds none gets None.
-fn tables<'a>((value, shape): &'a Document, places: &[(usize, TableKey)]) -> Vec<Option<Part<'a>>> {
-    let mut tables = vec![Some(Part::new(value, shape))];
+fn tables<'a>(document: &'a Value, places: &[(usize, TableKey)]) -> Vec<Option<Part<'a>>> {
+    let mut tables = vec![Some(Part::new(document))];
     for (parent, key) in places {
         let member = tables.get(*parent).and_then(|parent| (*parent)?.get(key));
         tables.push(member.filter(|member| member.table().is_some()));

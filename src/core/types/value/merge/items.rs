@@ -38,7 +38,7 @@ impl Looks {
             *numbers.entry(item.content(sight.has_one_number_type)).or_insert(next)
         };
         let old = Vec::from_iter(old.iter().map(|item| number(item.seen)));
-        let new = Vec::from_iter(new.iter().map(|item| number(*item)));
+        let new = Vec::from_iter(new.iter().map(|item| number(sight.visible(*item))));
         let mut groups = Vec::from_iter(numbers.values().map(|_| Group::default()));
         old.iter().enumerate().for_each(|(at, look)| groups[*look].old.push(at));
         new.iter().enumerate().for_each(|(at, look)| groups[*look].new.push(at));
@@ -102,7 +102,9 @@ impl<'a> Sight<'a> {
             let Some(first) = group.old.first().map(|at| old[*at]) else { continue };
             let pairs = group.new.iter().zip(&group.old);
             let are_interchangeable = group.old.iter().all(|at| old[*at].stored == first.stored);
-            if are_interchangeable && group.new.len() <= group.old.len() {
+            if let Some(equals) = self.equal_items(group, old, new) {
+                group.new.iter().zip(equals).for_each(|(new, old)| origins[*new] = Some(old));
+            } else if are_interchangeable && group.new.len() <= group.old.len() {
                 pairs.for_each(|(new, old)| origins[*new] = Some(*old));
             } else if are_interchangeable && first.stored.table().is_none() {
                 // A number or string has no identity, so each copy of it is stored alike.
@@ -140,6 +142,23 @@ impl<'a> Sight<'a> {
         origins
     }
 
+    /// Returns an equal old item for each new item of a group, if these have brought their shapes along.
+    fn equal_items(self, group: &Group, old: &[Old<'_>], new: &[Part<'_>]) -> Option<Vec<usize>> {
+        if self.has_shapes || !group.new.iter().any(|at| new[*at].has_shape()) {
+            return None;
+        }
+        let mut by_content: BTreeMap<Vec<u8>, Vec<usize>> = BTreeMap::new();
+        for at in &group.old {
+            by_content.entry(old[*at].stored.content(false)).or_default().push(*at);
+        }
+        let take_equal = |at: &usize| {
+            // Further copies of an item continue the last one.
+            let equals = by_content.get_mut(&new[*at].content(false))?;
+            if equals.len() > 1 { equals.pop() } else { equals.first().copied() }
+        };
+        group.new.iter().map(take_equal).collect()
+    }
+
     /// Returns the name and the value of an item's id. Go writes a field without a tag in upper case.
     fn id_member(self, item: Part<'_>) -> Option<(TableKey, Part<'_>)> {
         let names: &[&str] =
@@ -152,7 +171,7 @@ impl<'a> Sight<'a> {
     }
 
     fn id(self, item: Part<'_>) -> Option<Vec<u8>> {
-        self.id_member(item).map(|(_, id)| id.content(self.has_one_number_type))
+        self.id_member(item).map(|(_, id)| self.visible(id).content(self.has_one_number_type))
     }
 
     /// A default that the type has filled in is no id, because a new item gets it too.
@@ -163,7 +182,7 @@ impl<'a> Sight<'a> {
     /// Returns the members that an item has beside its id, or None if it has no others.
     fn beside_id(self, item: Part<'_>) -> Option<Vec<(TableKey, Vec<u8>)>> {
         let (id, _) = self.id_member(item)?;
-        let others = item.members().into_iter().filter(|(key, _)| *key != id);
+        let others = self.visible(item).members().into_iter().filter(|(key, _)| *key != id);
         let others = others.map(|(key, member)| (key, member.content(self.has_one_number_type)));
         Some(Vec::from_iter(others)).filter(|others| !others.is_empty())
     }

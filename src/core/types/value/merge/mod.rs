@@ -1,8 +1,9 @@
 //! Puts back what the function of an update could not see.
 //!
-//! Few languages hold a whole document. Lua and [`Value`] have no shapes, JavaScript has one type of
-//! number, and a struct has only its own fields. So an update compares three documents: the *stored*
-//! one, the one that its function has *seen*, and the *new* one that the function has returned.
+//! Few languages hold a whole document. Lua has no shapes, JavaScript has one type of number, and a
+//! struct has only its own fields. A function in Rust that builds a table from the values of another drops its
+//! shape too. So an update compares three documents: the *stored* one, the one that its function has
+//! *seen*, and the *new* one that the function has returned.
 //!
 //! **Invariant:** where the seen and the new document agree, the result is the stored document.
 //! Elsewhere it has the new value. Members are matched by name, and the items of a list by [`items`].
@@ -16,20 +17,19 @@ mod reordered;
 
 use std::collections::BTreeMap;
 
-use super::shape::implies_list;
-use super::{ConversionError, Shape, Table, TableKey, Value};
+use super::unseen::NullItems;
+use super::{ConversionError, Table, TableKey, Value};
 use crate::core::types::error::Error;
 pub(crate) use identities::Identities;
 pub use identities::Moves;
-pub(crate) use part::Part;
-
-pub(crate) type Document = (Value, Shape);
+pub(crate) use part::{Part, whole_number};
 
 type Result<T, E = ConversionError> = std::result::Result<T, E>;
 
 /// What a language sees of a document. The default is that of [`Value`].
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Sight<'a> {
+    /// True if the function certainly sees shapes. Otherwise, the new document may still have some.
     pub has_shapes: bool,
     /// True if a whole float comes back as an integer.
     pub has_one_number_type: bool,
@@ -45,14 +45,9 @@ pub(crate) struct Sight<'a> {
 ///
 /// # Errors
 /// `INVALID` if list items with hidden parts can't be told apart.
-pub fn merge_documents(
-    stored: &Document,
-    seen: &Document,
-    new: &Document,
-) -> Result<Document, Error> {
+pub fn merge_documents(stored: &Value, seen: &Value, new: &Value) -> Result<Value, Error> {
     let sight =
         Sight { has_shapes: true, has_one_number_type: true, is_typed: true, ..Sight::default() };
-    let [stored, seen, new] = [stored, seen, new].map(|(value, shape)| Part::new(value, shape));
     sight.merge(stored, seen, new)
 }
 
@@ -60,7 +55,7 @@ pub fn merge_documents(
 ///
 /// # Errors
 /// Those of [`merge_documents`].
-pub fn merge_moved(stored: &Document, new: &Document, moves: &Moves) -> Result<Document, Error> {
+pub fn merge_moved(stored: &Value, new: &Value, moves: &Moves) -> Result<Value, Error> {
     let identities = moves.identities(stored, new);
     let sight = Sight {
         has_shapes: true,
@@ -68,7 +63,6 @@ pub fn merge_moved(stored: &Document, new: &Document, moves: &Moves) -> Result<D
         identities: Some(&identities),
         ..Sight::default()
     };
-    let [stored, new] = [stored, new].map(|(value, shape)| Part::new(value, shape));
     sight.merge(stored, stored, new)
 }
 
@@ -78,23 +72,19 @@ pub fn merge_moved(stored: &Document, new: &Document, moves: &Moves) -> Result<D
 /// Such a member goes if it would change what the type reads next time.
 #[cfg(feature = "serde")]
 pub(crate) fn merge_typed(
-    stored: Part<'_>,
+    stored: &Value,
     seen: &Value,
     new: &Value,
     reread: impl Fn(&Value) -> Option<Value>,
-) -> Result<Document, Error> {
+) -> Result<Value, Error> {
     use std::cell::RefCell;
     use std::collections::BTreeSet;
 
     let merge = |rewrite: Option<&dyn Fn(&TableKey) -> bool>| {
-        Sight { is_typed: true, rewrite, ..Sight::default() }.merge(
-            stored,
-            Part::plain(seen),
-            Part::plain(new),
-        )
+        Sight { is_typed: true, rewrite, ..Sight::default() }.merge(stored, seen, new)
     };
-    let meaning = |value: &Value| reread(value).map(|it| Part::plain(&it).fingerprint());
-    let is_faithful = |(value, _): &Document| value == new || meaning(value) == meaning(new);
+    let meaning = |value: &Value| reread(value).map(|it| Part::new(&it).fingerprint());
+    let is_faithful = |value: &Value| value.looks_like(new) || meaning(value) == meaning(new);
     let exact = merge(None)?;
     if is_faithful(&exact) {
         return Ok(exact);
@@ -116,7 +106,7 @@ pub(crate) fn merge_typed(
 }
 
 /// A merged part. Null has no value.
-type Merged = (Option<Value>, Shape);
+type Merged = Option<Value>;
 
 #[derive(Clone, Copy)]
 struct Old<'a> {
@@ -125,37 +115,35 @@ struct Old<'a> {
 }
 
 #[derive(Default)]
-struct Members {
-    table: Table,
-    shapes: BTreeMap<TableKey, Shape>,
-}
+struct Members(Table);
 
 impl Members {
-    fn add(&mut self, key: TableKey, (value, shape): Merged) {
-        if shape != Shape::Implied {
-            self.shapes.insert(key.clone(), shape);
-        }
-        if let Some(value) = value {
-            self.table.insert(key, value);
+    fn add(&mut self, key: TableKey, member: Merged) {
+        match member {
+            Some(value) => self.0.insert(key, value),
+            None => self.0.insert_null(key),
         }
     }
 
-    fn has(&self, key: &TableKey) -> bool {
-        self.table.get(key.clone()).is_some() || self.shapes.contains_key(key)
-    }
-
-    fn finish(self, is_list: bool) -> Merged {
-        let shape = if is_list { Shape::list } else { Shape::map }(&self.table, self.shapes);
-        (Some(self.table.into()), shape)
+    fn finish(mut self, is_list: bool) -> Merged {
+        self.0.set_is_list(is_list);
+        Some(self.0.into())
     }
 }
 
 impl<'a> Sight<'a> {
     /// Returns the document that an update writes. `new` must be within the limit on depth.
-    pub fn merge(self, stored: Part<'a>, seen: Part<'a>, new: Part<'a>) -> Result<Document, Error> {
-        let merged = self.part(Some(Old { stored, seen }), new);
-        let (value, shape) = merged.map_err(|error| error.into_error("value"))?;
-        Ok((value.expect("a whole document is not null"), shape))
+    pub fn merge(self, stored: &'a Value, seen: &'a Value, new: &'a Value) -> Result<Value, Error> {
+        let old = Old { stored: Part::new(stored), seen: self.visible(Part::new(seen)) };
+        let merged = self.part(Some(old), Part::new(new));
+        Ok(merged
+            .map_err(|error| error.into_error("value"))?
+            .expect("a whole document is not null"))
+    }
+
+    /// Returns what the function certainly sees of a part.
+    const fn visible(self, part: Part<'_>) -> Part<'_> {
+        if self.has_shapes { part } else { part.plain() }
     }
 
     /// Returns the stored table that a new table is, if the language knows it.
@@ -165,25 +153,25 @@ impl<'a> Sight<'a> {
 
     fn part(self, old: Option<Old<'a>>, new: Part<'a>) -> Result<Merged> {
         let origin = self.origin(new);
-        let as_seen = |stored: Part<'a>| {
-            if self.has_shapes { stored } else { Part { shape: &Shape::Implied, ..stored } }
-        };
-        let old = origin.map(|stored| Old { stored, seen: as_seen(stored) }).or(old);
+        let old = origin.map(|stored| Old { stored, seen: self.visible(stored) }).or(old);
         if let Some(old) = old.filter(|old| self.is_untouched(*old, new)) {
-            return Ok(copy(old.stored));
+            return Ok(old.stored.value.cloned());
         }
         if new.table().is_none() {
-            let stays_bytes = !self.has_shapes
-                && new.value.is_some_and(|it| it.as_str().is_some())
-                && old.is_some_and(|old| *old.stored.shape == Shape::Bytes);
-            return Ok(copy(if stays_bytes { Part { shape: &Shape::Bytes, ..new } } else { new }));
+            let mut scalar = new.value.cloned();
+            if !self.has_shapes && old.is_some_and(|old| old.stored.is_bytes()) {
+                scalar.iter_mut().for_each(Value::mark_as_bytes);
+            }
+            return Ok(scalar);
         }
         let Some(old) = old.filter(|old| old.stored.table().and(old.seen.table()).is_some()) else {
             return self.new_table(new);
         };
         let is_same = origin.is_some();
         match old.stored.is_list() {
-            true if self.has_shapes && !new.is_list() => self.new_table(new),
+            true if !new.is_list() && (self.has_shapes || new.plain().is_list()) => {
+                self.new_table(new)
+            }
             true => self.list(old, new, is_same),
             false
                 if new.is_list() && (self.has_shapes || !has_positions(old.stored)) && !is_same =>
@@ -196,19 +184,17 @@ impl<'a> Sight<'a> {
 
     fn is_untouched(self, Old { stored, seen }: Old<'_>, new: Part<'_>) -> bool {
         if self.rewrite.is_some() {
-            return stored.value == new.value;
+            return stored.plain() == new.plain();
         }
         match (seen.value, new.value) {
             (Some(Value::Float(_)), Some(Value::Integer(integer))) => {
-                self.has_one_number_type && part::whole_number(seen) == Some(*integer)
+                self.has_one_number_type && whole_number(seen) == Some(*integer)
             }
             // Inner tables that look alike may have changed places.
-            (Some(Value::Table(_)), _)
-                if self.identities.is_some() && *stored.shape != Shape::Implied =>
-            {
-                false
+            (Some(Value::Table(_)), _) if self.identities.is_some() && stored.has_shape() => {
+                stored == new
             }
-            _ => seen == new,
+            _ => seen == new || stored == new,
         }
     }
 
@@ -259,13 +245,13 @@ impl<'a> Sight<'a> {
         {
             for (key, member) in unseen {
                 if self.rewrite.is_none_or(|keeps| keeps(&key)) {
-                    members.add(key, copy(member));
+                    members.add(key, member.value.cloned());
                 }
             }
         }
-        let has_only_items = members.shapes.values().all(|it| *it != Shape::Null);
+        let has_only_items = members.0.null_count() == 0;
         // A table with gaps is a map only for that reason, and a list again when they are closed.
-        let is_marked_as_map = stored.table().is_some_and(implies_list);
+        let is_marked_as_map = stored.table().is_some_and(Table::implies_list);
         Ok(members.finish(new.is_list() && has_only_items && !is_marked_as_map))
     }
 
@@ -290,49 +276,25 @@ impl<'a> Sight<'a> {
     /// Merges a stored list. It becomes a map if the new table has a key that is no position.
     fn list(self, old: Old<'a>, new: Part<'a>, is_same: bool) -> Result<Merged> {
         let Old { stored, seen } = old;
-        let (before, after) = (seen.members(), new.members());
-        let Some(mut length) = last_position(&after) else { return self.map(old, new, is_same) };
-        let stored_length = stored.members().len();
-        let gaps = length - after.len();
-        // Without shapes, a null is a gap. A table without nulls that gets a gap may well be a map of numbers.
-        let has_nulls = stored.table().is_some_and(|table| table.len() < stored_length);
-        let gaps_max = if has_nulls { stored_length } else { 0 };
-        let is_list = gaps <= gaps_max;
-
+        let Some(length) = last_position(new) else { return self.map(old, new, is_same) };
         let mut members = Members::default();
         for (key, item) in self.items(old, new)? {
             members.add(key, item);
         }
-        if is_list && !self.has_shapes {
-            let key = |position: usize| TableKey::Integer(position as i64);
-            let keeps_its_end =
-                is_same || last_position(&before).is_some_and(|last| last <= length);
-            while keeps_its_end && stored.get(&key(length + 1)).is_some_and(|it| it.value.is_none())
-            {
-                length += 1;
-            }
-            for key in (1..=length).map(key) {
-                if !members.has(&key) {
-                    members.add(key, (None, Shape::Null));
-                }
-            }
+        if !self.has_shapes
+            && let Some(stored) = stored.table()
+        {
+            let keeps_its_end = is_same || last_position(seen).is_some_and(|last| last <= length);
+            NullItems::of(stored).restore(&mut members.0, keeps_its_end);
         }
-        Ok(members.finish(is_list))
+        Ok(members.finish(true))
     }
-}
-
-fn copy(part: Part<'_>) -> Merged {
-    (part.value.cloned(), part.shape.clone())
 }
 
 fn has_positions(map: Part<'_>) -> bool {
     map.members().iter().any(|(key, _)| matches!(key, TableKey::Integer(_)))
 }
 
-/// Returns the greatest key, or None if a key is no position.
-fn last_position(members: &[(TableKey, Part<'_>)]) -> Option<usize> {
-    members.iter().try_fold(0, |last, (key, _)| match key {
-        TableKey::Integer(position @ 1..) => Some(usize::try_from(*position).ok()?.max(last)),
-        _ => None,
-    })
+fn last_position(part: Part<'_>) -> Option<usize> {
+    super::unseen::last_position(part.members().into_iter().map(|(key, _)| key))
 }

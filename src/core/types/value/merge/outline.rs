@@ -8,8 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::part::whole_number;
 use super::{Members, Merged, Old, Part, Result, Sight};
-use crate::core::types::value::shape::implies_list;
-use crate::core::types::value::{ConversionError, Shape, TableKey, Value};
+use crate::core::types::value::{ConversionError, TableKey, Value};
 
 /// Stands for all integer keys, because the items of an inner list may have moved too.
 const ANY_POSITION: TableKey = TableKey::Integer(0);
@@ -45,12 +44,12 @@ impl Outline {
             return Ok(());
         }
         let Some(table) = seen.table().and(stored.table()) else {
-            self.has_bytes |= !sight.has_shapes && *stored.shape == Shape::Bytes;
-            if stored.value != seen.value {
+            self.has_bytes |= !sight.has_shapes && stored.is_bytes();
+            if stored.plain() != seen.plain() {
                 self.disguised.insert(seen.content(false));
             } else if let Some(integer) = whole_number(stored).filter(|_| sight.has_one_number_type)
             {
-                self.disguised.insert(Part::plain(&Value::Integer(integer)).content(false));
+                self.disguised.insert(Part::new(&Value::Integer(integer)).content(false));
             }
             return Ok(());
         };
@@ -69,7 +68,7 @@ impl Outline {
             // Rust stores an empty `Vec` as `{}`, so that says nothing against a list.
             let may_be_list = sight.is_typed && table.is_empty();
             self.has_map |= !sight.has_shapes && !may_be_list;
-            self.has_numbered_map |= !sight.has_shapes && implies_list(table);
+            self.has_numbered_map |= !sight.has_shapes && table.implies_list();
             for (key, seen) in seen.members() {
                 let name = sight.stored_name(stored, &mut unseen, &key);
                 let Some(stored) = stored.get(&name) else { continue };
@@ -136,10 +135,12 @@ impl Outline {
             return true;
         }
         let Some(table) = new.table() else {
-            return self.has_bytes && new.value.is_some_and(|value| value.as_str().is_some());
+            return self.has_bytes
+                && !new.is_bytes()
+                && new.value.and_then(Value::as_str).is_some();
         };
         let is_kind_in_doubt = if table.is_empty() {
-            self.has_empty_list && self.has_map
+            self.has_empty_list && self.has_map && !new.has_shape()
         } else {
             self.has_numbered_map && new.is_list()
         };

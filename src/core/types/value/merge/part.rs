@@ -1,68 +1,75 @@
-//! [`Part`], a view of a document that joins its value and its shape.
+//! [`Part`], a view of a document with its shape or without it.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use crate::core::types::value::shape::{implies_list, null_keys};
-use crate::core::types::value::{Shape, Table, TableKey, Value};
+use crate::core::types::value::{Table, TableKey, Value};
 use crate::core::types::value_types::canonical_bits;
 use crate::core::types::value_types::view::Scalar;
 
 /// A document, or one of its members or items.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy)]
 pub(crate) struct Part<'a> {
     /// None for null.
     pub value: Option<&'a Value>,
-    pub shape: &'a Shape,
+    /// True if the view hides the shape of the value.
+    is_plain: bool,
+}
+
+impl PartialEq for Part<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        match (self.value, other.value) {
+            (Some(own), Some(others)) if self.is_plain || other.is_plain => {
+                own.looks_like(others) && !self.has_shape() && !other.has_shape()
+            }
+            (own, others) => own == others,
+        }
+    }
 }
 
 impl<'a> Part<'a> {
-    pub const fn new(value: &'a Value, shape: &'a Shape) -> Self {
-        Self { value: Some(value), shape }
+    pub const fn new(value: &'a Value) -> Self {
+        Self { value: Some(value), is_plain: false }
     }
 
-    pub const fn plain(value: &'a Value) -> Self {
-        Self::new(value, &Shape::Implied)
+    /// Returns the part as a language without shapes sees it.
+    pub const fn plain(self) -> Self {
+        Self { is_plain: true, ..self }
     }
 
     pub fn table(self) -> Option<&'a Table> {
         self.value?.as_table()
     }
 
+    pub fn has_shape(self) -> bool {
+        !self.is_plain && self.value.is_some_and(Value::has_shape)
+    }
+
+    /// Returns true for bytes that look like text.
+    pub fn is_bytes(self) -> bool {
+        self.table().is_none() && self.has_shape()
+    }
+
     pub fn is_list(self) -> bool {
-        match self.shape {
-            Shape::Implied => self.table().is_some_and(implies_list),
-            shape => matches!(shape, Shape::List(_)),
-        }
+        self.table().is_some_and(if self.is_plain { Table::implies_list } else { Table::is_list })
     }
 
     pub fn get(self, key: &TableKey) -> Option<Self> {
         let value = self.table()?.get(key.clone());
-        let shape = match self.shape {
-            Shape::List(parts) | Shape::Map(parts) => parts.get(key),
-            _ => None,
-        };
-        (value.is_some() || shape.is_some())
-            .then(|| Self { value, shape: shape.unwrap_or(&Shape::Implied) })
+        let is_null = !self.is_plain && self.table()?.is_null(key.clone());
+        (value.is_some() || is_null).then_some(Self { value, ..self })
     }
 
-    /// Returns the members or items, with the nulls at the end.
+    /// Returns the members or items, sorted by key.
     pub fn members(self) -> Vec<(TableKey, Self)> {
-        let Some(table) = self.table() else { return Vec::new() };
-        let mut members = Vec::with_capacity(table.len());
-        let mut add = |key: &TableKey| members.extend(self.get(key).map(|it| (key.clone(), it)));
-        (1..=table.array().len()).for_each(|position| add(&TableKey::Integer(position as i64)));
-        table.non_array_pairs().for_each(|(key, _)| add(key));
-        if let Shape::List(parts) | Shape::Map(parts) = self.shape {
-            null_keys(parts).for_each(add);
-        }
-        members
+        let members = self.table().into_iter().flat_map(Table::members);
+        let visible = members.filter(|(_, value)| value.is_some() || !self.is_plain);
+        visible.map(|(key, value)| (key, Self { value, ..self })).collect()
     }
 
     /// Returns the members whose key is a position, in their order.
     pub fn items(self) -> Vec<(TableKey, Self)> {
         let mut items = self.members();
         items.retain(|(key, _)| matches!(key, TableKey::Integer(1..)));
-        items.sort_by(|(left, _), (right, _)| left.cmp(right));
         items
     }
 
@@ -82,8 +89,8 @@ impl<'a> Part<'a> {
             Some(Value::Boolean(boolean)) => write_scalar(Scalar::Boolean(*boolean), out),
             Some(Value::Integer(integer)) => write_scalar(Scalar::Integer(*integer), out),
             Some(Value::Float(float)) => write_scalar(Scalar::Float(*float), out),
-            Some(Value::String(bytes)) => {
-                out.push(if *self.shape == Shape::Bytes { b'x' } else { b't' });
+            Some(Value::String(bytes) | Value::Bytes(bytes)) => {
+                out.push(if self.is_bytes() { b'x' } else { b't' });
                 write_scalar(Scalar::String(bytes), out);
             }
             Some(Value::Table(_)) => {
@@ -107,7 +114,7 @@ impl<'a> Part<'a> {
                 Some(TableKey::Integer(integer)) => hash(&integer),
                 _ => !hash(&canonical_bits(*float)),
             },
-            Some(Value::String(bytes)) => hash(&(bytes, 0_u8)),
+            Some(Value::String(bytes) | Value::Bytes(bytes)) => hash(&(bytes, 0_u8)),
             Some(Value::Table(_)) => self.member_prints().into_iter().fold(1, u64::wrapping_add),
         }
     }
@@ -130,7 +137,7 @@ impl<'a> Part<'a> {
 }
 
 /// Returns the integer that a float becomes in a language with one type of number.
-pub(super) fn whole_number(part: Part<'_>) -> Option<i64> {
+pub(crate) fn whole_number(part: Part<'_>) -> Option<i64> {
     let Some(Value::Float(float)) = part.value else { return None };
     match TableKey::float(*float)? {
         // The bits tell -0.0 from 0.

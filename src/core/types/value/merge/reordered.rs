@@ -19,7 +19,7 @@ struct Leaf {
 impl Sight<'_> {
     /// Returns the items of a stored list in the order in which the function has seen them.
     pub(super) fn old_items(self, Old { stored, seen }: Old<'_>) -> Result<Vec<Old<'_>>> {
-        if !self.is_typed || !seen.is_list() || stored.value == seen.value {
+        if !self.is_typed || !seen.is_list() || stored.plain() == seen.plain() {
             let pair = |(key, seen)| Some(Old { stored: stored.get(&key)?, seen });
             return Ok(seen.items().into_iter().filter_map(pair).collect());
         }

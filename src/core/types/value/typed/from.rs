@@ -52,7 +52,7 @@ impl<'de> From<&'de Value> for Input<'de> {
             Value::Boolean(boolean) => Self::Boolean(*boolean),
             Value::Integer(integer) => Self::Integer(*integer),
             Value::Float(float) => Self::Float(*float),
-            Value::String(bytes) => Self::String(bytes),
+            Value::String(bytes) | Value::Bytes(bytes) => Self::String(bytes),
             Value::Table(table) => Self::Table(table),
         }
     }

@@ -17,7 +17,7 @@ impl Serialize for Value {
             Self::Boolean(boolean) => serializer.serialize_bool(*boolean),
             Self::Integer(integer) => serializer.serialize_i64(*integer),
             Self::Float(float) => serializer.serialize_f64(*float),
-            Self::String(bytes) => serialize_string(bytes, serializer),
+            Self::String(bytes) | Self::Bytes(bytes) => serialize_string(bytes, serializer),
             Self::Table(table) => table.serialize(serializer),
         }
     }

@@ -254,7 +254,7 @@ impl TableBuilder<'_> {
         let key_bytes = if let TableKey::String(name) = &key { 2 + name.len() } else { 0 };
         let value_bytes = match &value {
             Value::Table(_) => 3,
-            Value::String(string) => 2 + string.len(),
+            Value::String(string) | Value::Bytes(string) => 2 + string.len(),
             Value::Boolean(_) | Value::Integer(_) | Value::Float(_) => 1,
         };
         let size = self.inner.size;
