@@ -21,7 +21,7 @@ use crate::core::types::limits::{CRDT_STOP_MS_MAX, reaches};
 const PATIENCE_MS: u64 = 12_000;
 /// Time to wait for the first response, in milliseconds.
 const SILENCE_MS: u64 = 5_000;
-/// The same if all other members have left, or had confirmed everything earlier.
+/// The same if all other members have left.
 const SHORT_SILENCE_MS: u64 = 1_000;
 /// Longest departure on a network that keeps up with the writes, in milliseconds.
 const SLOW_MS: u64 = 2_000;
@@ -73,9 +73,7 @@ impl Departure {
             return true;
         }
 
-        // A member may have lost its memory since an earlier report.
-        let is_current = |it: &Contact| it.has_reported || self.kind == ReplicaKind::Durable;
-        let remaining = self.unconfirmed(replica, contacts, is_current).len();
+        let remaining = self.unconfirmed(replica, contacts).len();
         let has_progressed =
             remaining < self.remaining || contacts.chunks_served > self.chunks_served;
         if has_progressed || self.remaining == 0 {
@@ -97,7 +95,7 @@ impl Departure {
 
     /// Returns the number of owed writes that no member has confirmed, and no later write has replaced.
     pub fn count_unconfirmed(&self, replica: &Replica, contacts: &Contacts) -> usize {
-        let ids = self.unconfirmed(replica, contacts, |_| true);
+        let ids = self.unconfirmed(replica, contacts);
         if ids.is_empty() {
             return 0;
         }
@@ -110,16 +108,10 @@ impl Departure {
             return PATIENCE_MS;
         }
         let have_all_left = others().all(|contact| contact.is_some_and(|it| it.is_leaving));
-        let was_confirmed = self.unconfirmed(replica, contacts, |_| true).is_empty();
-        if have_all_left || was_confirmed { SHORT_SILENCE_MS } else { SILENCE_MS }
+        if have_all_left { SHORT_SILENCE_MS } else { SILENCE_MS }
     }
 
-    fn unconfirmed(
-        &self,
-        replica: &Replica,
-        contacts: &Contacts,
-        counts: impl Fn(&Contact) -> bool,
-    ) -> WriteIdSet {
+    fn unconfirmed(&self, replica: &Replica, contacts: &Contacts) -> WriteIdSet {
         // A sole member has nobody to pass its writes to, and a replica that can't serve owes none.
         // But a removed member has served, and its folder may have the only copy of its last writes.
         let owes_writes =
@@ -127,9 +119,12 @@ impl Departure {
         if replica.other_members().next().is_none() || !owes_writes {
             return WriteIdSet::default();
         }
-        let keeps_writes = |it: &&Contact| !it.is_leaving || self.kind == ReplicaKind::Durable;
+        // A member may have lost its memory since an earlier report.
+        let keeps_writes = |contact: &&Contact| {
+            self.kind == ReplicaKind::Durable || (contact.has_reported && !contact.is_leaving)
+        };
         let others = replica.other_members().filter_map(|member| contacts.of(member, replica));
-        let keepers = others.filter(keeps_writes).filter(|it| counts(it));
+        let keepers = others.filter(keeps_writes);
         keepers.fold(self.owed.clone(), |rest, keeper| rest.difference(&keeper.writes))
     }
 }

@@ -263,6 +263,43 @@ mod tests {
         assert!(pair.leaver.may_stop(pair.now));
     }
 
+    /// Returns a pair whose keeper has confirmed a volatile write, and has lost it in a restart that the leaver has missed.
+    fn pair_with_the_last_copy() -> Pair {
+        let mut pair = Pair::new();
+        let value = Encoded::new(&true.into()).unwrap();
+        let key = QualifiedKey::from_checked("s\0k");
+        pair.leaver.put(ReplicaKind::Volatile, &key, value, None, pair.now).unwrap();
+        pair.gossip();
+        pair.keeper = start(KEEPER, 2, pair.now);
+        pair.leaver.leave(pair.now);
+        pair
+    }
+
+    /// Runs the leaver while its messages are lost, and returns true if it may stop within that time.
+    fn stops_in_silence(pair: &mut Pair, silence_ms: u64) -> bool {
+        (0..silence_ms / 10).any(|_| {
+            pair.now.monotonic_ms += 10;
+            pair.now.wall.0 += 10;
+            pair.leaver.tick(pair.now);
+            while pair.leaver.poll_transmit().is_some() {}
+            pair.leaver.may_stop(pair.now)
+        })
+    }
+
+    #[test]
+    fn earlier_confirmation_does_not_shorten_the_stop_of_the_last_copy() {
+        let mut pair = pair_with_the_last_copy();
+        assert!(!stops_in_silence(&mut pair, 4_000));
+        pair.gossip();
+        assert!(pair.leaver.may_stop(pair.now));
+        assert_eq!(pair.keeper.replica(ReplicaKind::Volatile).unwrap().map().len(), 1);
+        assert_eq!(pair.leaver.count_unconfirmed(ReplicaKind::Volatile), 0);
+
+        let mut pair = pair_with_the_last_copy();
+        assert!(stops_in_silence(&mut pair, 6_000));
+        assert_eq!(pair.leaver.count_unconfirmed(ReplicaKind::Volatile), 1);
+    }
+
     #[test]
     fn node_stops_without_a_confirmation_after_a_while() {
         let mut pair = Pair::new();
