@@ -4,6 +4,8 @@ use plimsoll::json::payload;
 use plimsoll::lua::mlua::Lua;
 use plimsoll::{Config, MemoryOptions, Plimsoll};
 
+use crate::support::program::{finish, plimsoll};
+
 const PRELUDE: &str = "local s = assert(require('store').get('app:cache'))";
 
 /// Returns JSON with double quotes, in which `BYTES` has become the bytes `a`.
@@ -66,7 +68,7 @@ async fn changed_table_keeps_the_rest_of_its_shape() {
         ("[1,2,3]", "v[2] = nil", "{'$plimsoll':'table','i:1':1,'i:3':3}"),
         ("[1,null]", "v[1000000000] = 2", "{'$plimsoll':'table','i:1':1,'i:1000000000':2}"),
         ("['x',BYTES]", "table.remove(v, 1)", "[BYTES]"),
-        ("{'a':BYTES}", "v.a = 'b' v.c = 'a'", "{'a':{'$plimsoll':'bytes','hex':'62'},'c':'a'}"),
+        ("{'a':BYTES,'b':BYTES}", "v.a = 'b' v.c = 'a'", "{'a':'b','b':BYTES,'c':'a'}"),
         ("[{'a':null},{'b':null}]", "v[1], v[2] = v[2], v[1]", "[{'b':null},{'a':null}]"),
         // A new table has no shape, but the tables in it keep theirs.
         ("{'a':null,'b':[]}", "v = {b = v.b}", "{'b':[]}"),
@@ -91,4 +93,20 @@ async fn shapes_are_invisible_and_end_with_their_tables() {
         assert(used_after(5000) < before + 100)
         assert(s:set('out', v))";
     check("{'a':[],'b':null}", script, "{'a':[],'b':null}").await;
+}
+
+#[test]
+fn shapes_of_dropped_tables_do_not_fill_a_sandbox() {
+    let folder = tempfile::tempdir().unwrap();
+    let run = |arguments: &[&str]| finish(&mut plimsoll(folder.path(), arguments), b"");
+    let nulls = String::from_iter((0..50).map(|number| format!(r#""field{number}":null,"#)));
+    let items = vec![r#"{"o":null,"t":[]}"#; 100].join(",");
+    let document = format!(r#"{{{nulls}"items":[{items}]}}"#);
+    assert_eq!(run(&["set", "app:records", "k", &document, "--json"]).code, 0);
+
+    let script =
+        "local s = require('store').get('app:records') for _ = 1, 1000 do assert(s:get('k')) end";
+    std::fs::write(folder.path().join("s.lua"), script).unwrap();
+    let ran = run(&["run", "--sandbox", "--memory", "1MiB", "s.lua"]);
+    assert_eq!(ran.code, 0, "{}", ran.stderr);
 }

@@ -13,7 +13,7 @@ use mlua::{Either, IntoLua, Lua, Table as LuaTable, Value as LuaValue};
 
 use super::call_error::CallError;
 use super::memory::CallMemory;
-use super::shapes;
+use super::shapes::Shapes;
 use crate::core::types::entry::Entry;
 use crate::core::types::footprint;
 use crate::core::types::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
@@ -52,7 +52,11 @@ pub(super) fn from_lua(
     memory: &mut CallMemory<'_>,
 ) -> Result<Value, CallError> {
     let mut reader = LuaReader::new(limits);
-    let value = reader.read_value(value, memory).map_err(|error| error.into_call_error(name))?;
+    let value = match value {
+        LuaValue::Table(table) => reader.read_table(table, &Shapes::of(memory.lua())?, memory),
+        value => reader.read_scalar(value),
+    };
+    let value = value.map_err(|error| error.into_call_error(name))?;
     // The encoded size stands for the strings.
     memory.add(reader.bytes)?;
     Ok(value)
@@ -60,15 +64,20 @@ pub(super) fn from_lua(
 
 /// Borrows a value in a form that mlua can copy into Lua.
 pub(super) fn as_lua_value(value: &Value) -> impl IntoLua {
+    as_member(value, None)
+}
+
+/// `shapes` spares each inner table the search for them.
+fn as_member<'a>(value: &'a Value, shapes: Option<&'a Shapes>) -> impl IntoLua {
     match value.as_str() {
         // mlua copies a `&str` directly. Going through `LuaValue` would cost more than the copy.
         Some(text) => Either::Left(text),
-        None => Either::Right(ValueRef(value)),
+        None => Either::Right(ValueRef(value, shapes)),
     }
 }
 
 /// Reference to a value, with the conversion into Lua.
-struct ValueRef<'a>(&'a Value);
+struct ValueRef<'a>(&'a Value, Option<&'a Shapes>);
 
 impl IntoLua for ValueRef<'_> {
     fn into_lua(self, lua: &Lua) -> mlua::Result<LuaValue> {
@@ -79,14 +88,17 @@ impl IntoLua for ValueRef<'_> {
             Value::String(bytes) | Value::Bytes(bytes) => {
                 LuaValue::String(lua.create_string(bytes)?)
             }
-            Value::Table(table) => LuaValue::Table(table_to_lua(lua, table)?),
+            Value::Table(table) => LuaValue::Table(match self.1 {
+                Some(shapes) => table_to_lua(lua, table, shapes)?,
+                None => table_to_lua(lua, table, &Shapes::of(lua)?)?,
+            }),
         })
     }
 }
 
 /// Copies a value into Lua.
 pub(super) fn into_lua(lua: &Lua, value: Value) -> mlua::Result<LuaValue> {
-    ValueRef(&value).into_lua(lua)
+    ValueRef(&value, None).into_lua(lua)
 }
 
 /// Copies an entry into Lua, as a table with the fields `key`, `value`, `version` and, if the entry
@@ -108,19 +120,20 @@ pub(super) fn entry_to_lua(lua: &Lua, entry: Entry) -> mlua::Result<LuaValue> {
     Ok(LuaValue::Table(table))
 }
 
-fn table_to_lua(lua: &Lua, table: &Table) -> mlua::Result<LuaTable> {
+fn table_to_lua(lua: &Lua, table: &Table, shapes: &Shapes) -> mlua::Result<LuaTable> {
+    let to_lua = |value| as_member(value, Some(shapes));
     let non_array_pairs =
-        table.non_array_pairs().map(|(key, value)| (as_lua_key(key), as_lua_value(value)));
+        table.non_array_pairs().map(|(key, value)| (as_lua_key(key), to_lua(value)));
     let lua_table = if table.array().is_empty() {
         lua.create_table_from(non_array_pairs)?
     } else {
-        let lua_table = lua.create_sequence_from(table.array().iter().map(as_lua_value))?;
+        let lua_table = lua.create_sequence_from(table.array().iter().map(to_lua))?;
         for (key, value) in non_array_pairs {
             lua_table.raw_set(key, value)?;
         }
         lua_table
     };
-    shapes::remember(lua, table, &lua_table)?;
+    shapes.remember(lua, table, &lua_table)?;
     Ok(lua_table)
 }
 
@@ -218,17 +231,6 @@ impl LuaReader {
         Self { limits, bytes: 0, ancestors: Vec::new() }
     }
 
-    fn read_value(
-        &mut self,
-        value: &LuaValue,
-        memory: &mut CallMemory<'_>,
-    ) -> Result<Value, ValueError> {
-        match value {
-            LuaValue::Table(table) => self.read_table(table, memory),
-            value => self.read_scalar(value),
-        }
-    }
-
     pub(super) fn read_scalar(&mut self, value: &LuaValue) -> Result<Value, ValueError> {
         match value {
             LuaValue::Boolean(boolean) => {
@@ -285,6 +287,7 @@ impl LuaReader {
     fn read_table(
         &mut self,
         source: &LuaTable,
+        shapes: &Shapes,
         memory: &mut CallMemory<'_>,
     ) -> Result<Value, ValueError> {
         self.enter_table(source)?;
@@ -310,13 +313,15 @@ impl LuaReader {
         // Inner tables are copied after the Lua call that iterates has ended, because nested calls
         // would use up Lua's stack.
         for key in keys_of_tables {
-            let value = self
-                .read_value(&member_of(source, &key)?, memory)
-                .map_err(|error| error.at(&key))?;
+            let value = match member_of(source, &key)? {
+                LuaValue::Table(inner) => self.read_table(&inner, shapes, memory),
+                value => self.read_scalar(&value),
+            };
+            let value = value.map_err(|error| error.at(&key))?;
             table.insert(key, value);
         }
 
-        shapes::restore(memory.lua(), source, &mut table).map_err(ValueError::Lua)?;
+        shapes.restore(source, &mut table).map_err(ValueError::Lua)?;
         self.count_bytes(table.nulls().map(|key| key.as_scalar().size() + 1).sum())?;
         memory.add(footprint::of_nulls(&table)).map_err(ValueError::Lua)?;
 

@@ -7,20 +7,22 @@ use std::collections::BTreeSet;
 
 use super::{Table, TableKey};
 #[cfg(feature = "lua-api")]
-pub(crate) use table::Unseen;
+pub(crate) use table::{record_shape, restore_shape};
 
 /// The nulls of a list, which such a language sees as gaps.
 pub(super) struct NullItems {
     keys: BTreeSet<TableKey>,
-    /// Length of the list with its nulls, or 0 if it has none.
     gaps_max: usize,
 }
 
 impl NullItems {
     pub fn of(list: &Table) -> Self {
-        // A list without nulls that gets a gap may well be a map of numbers.
-        let gaps_max = if list.null_count() > 0 { list.len() + list.null_count() } else { 0 };
-        Self { keys: list.nulls().cloned().collect(), gaps_max }
+        Self { keys: list.nulls().cloned().collect(), gaps_max: Self::gaps_max(list) }
+    }
+
+    /// Returns how many gaps a changed list may have. One without nulls that gets a gap may well be a map of numbers.
+    fn gaps_max(list: &Table) -> usize {
+        if list.null_count() > 0 { list.len() + list.null_count() } else { 0 }
     }
 
     /// Fills the gaps of a changed list with nulls, unless it has become a map. Nulls that follow its end stay
