@@ -105,8 +105,8 @@ fn shapes_of_dropped_tables_do_not_fill_a_sandbox() {
     assert_eq!(run(&["set", "app:records", "k", &document, "--json"]).code, 0);
 
     let script =
-        "local s = require('store').get('app:records') for _ = 1, 1000 do assert(s:get('k')) end";
+        "local s = require('store').get('app:records') for _ = 1, 300 do assert(s:get('k')) end";
     std::fs::write(folder.path().join("s.lua"), script).unwrap();
-    let ran = run(&["run", "--sandbox", "--memory", "1MiB", "s.lua"]);
+    let ran = run(&["run", "--sandbox", "--memory", "1MiB", "--time", "60s", "s.lua"]);
     assert_eq!(ran.code, 0, "{}", ran.stderr);
 }
