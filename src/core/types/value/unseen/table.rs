@@ -15,7 +15,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::NullItems;
 use crate::core::types::codec::Writer;
-use crate::core::types::value::merge::{Part, whole_number};
 use crate::core::types::value::{Table, TableKey, Value};
 use crate::core::types::value_types::shape::{SHAPE_LIST, SHAPE_MAP};
 use crate::core::types::value_types::view::{Cursor, IS_VALID, Scalar};
@@ -106,6 +105,9 @@ fn look_of(value: &Value) -> Option<i64> {
     match value {
         Value::String(bytes) | Value::Bytes(bytes) => Some(xxh3_64(bytes).cast_signed()),
         Value::Integer(integer) => Some(*integer),
-        _ => whole_number(Part::new(value)),
+        Value::Float(float) if let Some(TableKey::Integer(whole)) = TableKey::float(*float) => {
+            Some(whole)
+        }
+        _ => None,
     }
 }
