@@ -1,6 +1,6 @@
-//! Values as programs without shapes know them.
+//! Changes the shapes of values.
 
-use plimsoll::value::{Table, Value};
+use plimsoll::value::{Table, TableKey, Value};
 
 /// Copies a value as a program does that knows no shapes.
 pub fn without_shape(value: &Value) -> Value {
@@ -9,4 +9,11 @@ pub fn without_shape(value: &Value) -> Value {
     };
     let members = table.members().filter_map(|(key, member)| Some((key, without_shape(member?))));
     Table::from_iter(members).into()
+}
+
+/// Returns a table with one more key, which is null.
+pub fn with_null(key: impl Into<TableKey>, table: Value) -> Value {
+    let mut table = table.as_table().unwrap().clone();
+    table.insert_null(key);
+    table.into()
 }

@@ -15,7 +15,7 @@ use plimsoll::kv::{Action, Command, QualifiedKey, StateMachine, Write};
 use plimsoll::kv_api::Cursor;
 use plimsoll::limits::REVISION_MAX;
 use plimsoll::sql::{Identifier, payload};
-use plimsoll::value::{Encoded, Table, TableKey, Value};
+use plimsoll::value::{Encoded, Table, Value};
 
 use super::input::Input;
 
@@ -164,10 +164,13 @@ fn primitives(bytes: &[u8]) {
 /// Copies a value key by key. A decoded table remembers its bytes, so encoding it again would prove nothing.
 fn rebuilt(value: &Value) -> Value {
     let Value::Table(table) = value else { return value.clone() };
-    let mut copy: Table =
-        (1..).map(TableKey::Integer).zip(table.array().iter().map(rebuilt)).collect();
-    for (key, value) in table.non_array_pairs() {
-        copy.insert(key.clone(), rebuilt(value));
+    let mut copy = Table::new();
+    for (key, member) in table.members() {
+        match member {
+            Some(member) => copy.insert(key, rebuilt(member)),
+            None => copy.insert_null(key),
+        }
     }
+    copy.set_is_list(table.is_list());
     copy.into()
 }

@@ -6,6 +6,7 @@ use plimsoll::limits::PAYLOAD_BYTES_MAX;
 use plimsoll::value::{Table, TableKey, Value};
 
 use super::{Fixture, NOW_MS, all_keys};
+use crate::support::shapes::with_null;
 
 fn object(pairs: impl IntoIterator<Item = (&'static str, Value)>) -> Value {
     Value::Table(pairs.into_iter().map(|(key, value)| (TableKey::from(key), value)).collect())
@@ -22,10 +23,14 @@ async fn payloads_of_every_column_type_are_readable() {
         ("BYTEA", "'42'", 42.into()),
         ("TEXT", "'\"text\"'", "text".into()),
         ("TEXT", "'1.50'", 1.5.into()),
-        ("VARCHAR(20)", "'[]'", Value::table()),
-        ("JSON", "'{\"k\": null, \"l\": 1, \"l\": 2}'", object([("l", 2.into())])),
+        ("VARCHAR(20)", "'[]'", Table::list().into()),
+        ("JSON", "'{\"k\": null, \"l\": 1, \"l\": 2}'", with_null("k", object([("l", 2.into())]))),
         ("JSON", "'\"\\u0000\"'", "\0".into()),
-        ("JSONB", "jsonb_build_object('k', NULL, 'l', 1)", object([("l", 1.into())])),
+        (
+            "JSONB",
+            "jsonb_build_object('k', NULL, 'l', 1)",
+            with_null("k", object([("l", 1.into())])),
+        ),
         ("JSONB", "'12345678901234567890'", 12_345_678_901_234_567_890.0.into()),
         ("JSONB", "'-7'", (-7).into()),
         ("JSONB", "'7.0'", 7.0.into()),

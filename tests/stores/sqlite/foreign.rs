@@ -5,6 +5,7 @@ use plimsoll::error::ErrorKind;
 use plimsoll::value::{Table, TableKey, Value};
 
 use super::{Fixture, NOW_MS, all_keys};
+use crate::support::shapes::with_null;
 
 fn object(pairs: impl IntoIterator<Item = (&'static str, Value)>) -> Value {
     Value::Table(pairs.into_iter().map(|(key, value)| (TableKey::from(key), value)).collect())
@@ -28,9 +29,9 @@ async fn payloads_of_every_storage_class_are_readable() {
         ("BLOB", "3.0", 3.0.into()),
         ("BLOB", "'3.0'", 3.0.into()),
         ("TEXT", "42", 42.into()),
-        ("TEXT", "json_object('k', NULL, 'l', 1)", object([("l", 1.into())])),
+        ("TEXT", "json_object('k', NULL, 'l', 1)", with_null("k", object([("l", 1.into())]))),
         ("", "-7", (-7).into()),
-        ("BLOB", "'[]'", Value::table()),
+        ("BLOB", "'[]'", Table::list().into()),
     ] {
         let fixture = Fixture::with(&format!(
             "CREATE TABLE kv_store (key TEXT PRIMARY KEY, value {declared}, expires_at BIGINT); \

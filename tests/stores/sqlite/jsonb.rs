@@ -3,6 +3,7 @@
 use plimsoll::value::{Table, Value};
 
 use super::Fixture;
+use crate::support::shapes::with_null;
 
 fn list(items: impl IntoIterator<Item = Value>) -> Value {
     Value::Table(items.into_iter().enumerate().map(|(i, item)| (i as i64 + 1, item)).collect())
@@ -63,11 +64,11 @@ async fn jsonb_of_other_programs_is_read() {
     fixture.run("UPDATE kv_store SET value = jsonb_set(value, '$[1]', 'two')");
     assert_eq!(store.get("k").await, Ok(Some(list([1.into(), "two".into()]))));
     for (literal, value) in [
-        ("jsonb('[]')", Value::table()),
+        ("jsonb('[]')", Table::list().into()),
         ("jsonb('[1.5,true,null,\"x\"]')", {
             let items: Table =
                 [(1, 1.5.into()), (2, true.into()), (4, Value::from("x"))].into_iter().collect();
-            items.into()
+            with_null(3, items.into())
         }),
         (
             "jsonb('\"a text of more than a few letters\"')",
