@@ -116,7 +116,7 @@ impl Lookahead {
         let mut fetched = self.turn.lock().await;
         if lock(&self.next).is_none() {
             let next = self.watch.next(None).await;
-            if let Ok(Some((change, _))) = &next {
+            if let Ok(Some(change)) = &next {
                 *fetched = Some(change.revision);
             }
             *lock(&self.next) = Some(next);
