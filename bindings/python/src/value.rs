@@ -190,7 +190,8 @@ fn string_to_python(py: Python<'_>, bytes: &[u8]) -> PyResult<Py<PyAny>> {
 fn table_to_python(py: Python<'_>, table: &Table) -> PyResult<Py<PyAny>> {
     let part = |value: Option<&Value>| value.map_or(Ok(py.None()), |value| to_python(py, value));
     if table.is_list() {
-        let items = table.members().map(|(_, item)| part(item));
+        let length = table.len() + table.nulls().count();
+        let items = (1..=length as i64).map(|position| part(table.get(position)));
         return items.collect::<PyResult<Vec<_>>>()?.into_py_any(py);
     }
 

@@ -223,7 +223,7 @@ impl OperationGenerator<'_> {
         rng: &mut Rng,
     ) -> GeneratedOperation {
         let ttl = self.random_ttl(rng);
-        let mut value = random_value_containing(self.unique_write_id(), rng);
+        let mut value = self.random_value_containing(self.unique_write_id(), rng);
         let mut condition = self.build_condition(key_id, condition_kind);
         if self.plan.has_increments() && condition == Condition::None && percent_chance(rng, 30) {
             value = rng.pick(&[1, -1, self.unique_write_id(), i64::MAX, i64::MIN]).into();
@@ -349,7 +349,7 @@ impl OperationGenerator<'_> {
             // shows which write it has seen.
             _ => {
                 let ttl = self.random_ttl(rng);
-                let value = random_value_containing(write_id, rng);
+                let value = self.random_value_containing(write_id, rng);
                 Operation::Put { key, value, options: PutOptions { ttl, condition } }
             }
         }
@@ -407,6 +407,17 @@ impl OperationGenerator<'_> {
         Ttl::from_ms(ttl_ms).expect("the time to live is in range")
     }
 
+    /// Generates a value to write: `write_id`, sometimes followed by padding of random length.
+    fn random_value_containing(&self, write_id: i64, rng: &mut Rng) -> Value {
+        if rng.chance(SHORT_VALUES_PER_MILLION) {
+            return Value::from(write_id);
+        }
+        let padding_len = usize::try_from(rng.below(PADDING_MAX)).expect("the padding is short");
+        let text = format!("{write_id} {}", "x".repeat(padding_len));
+        // The first format version has no shapes.
+        if self.plan.is_upgrade() { Value::Bytes(text.into()) } else { Value::from(text) }
+    }
+
     /// Returns a unique id for a write. Its value contains the id, so that no two values are equal.
     const fn unique_write_id(&self) -> i64 {
         self.operation_number * WRITES_MAX
@@ -443,15 +454,6 @@ const fn categorize_write(method: Method, condition_kind: ConditionKind) -> Cove
         ConditionKind::IfVersionOfOtherCluster => Variant::ForeignVersion,
     };
     CoverageCategory { method, variant }
-}
-
-/// Generates a value to write: `write_id`, sometimes followed by padding of random length.
-fn random_value_containing(write_id: i64, rng: &mut Rng) -> Value {
-    if rng.chance(SHORT_VALUES_PER_MILLION) {
-        return Value::from(write_id);
-    }
-    let padding_len = usize::try_from(rng.below(PADDING_MAX)).expect("the padding is short");
-    Value::from(format!("{write_id} {}", "x".repeat(padding_len)))
 }
 
 /// Returns true with a probability of `percent` in 100.

@@ -157,7 +157,7 @@ impl RaftPart<'_> {
             return Ok(());
         }
         self.record_with_contents(index, EventKind::Ask { request: sent.id.0 }, sent.id.0);
-        self.add_shapes(&mut sent.request);
+        self.add_deadlines(&mut sent.request);
 
         // The node measures the timeout on its own clock, which may drift.
         let node_now_ms = self.hosts[index].now(self.run.now_us).monotonic_ms;

@@ -7,7 +7,6 @@ use plimsoll::clock::UnixMillis;
 use plimsoll::entry::Ttl;
 use plimsoll::kv::{Action, NEWEST_FORMAT, Write};
 use plimsoll::raft::Request;
-use plimsoll::value::{Encoded, Value};
 
 use super::RaftPart;
 use crate::rng::Rng;
@@ -21,8 +20,8 @@ impl RaftPart<'_> {
         Rng::new(self.run.plan.fault_free_seed()).between(1, u64::from(NEWEST_FORMAT) - 1) as u8
     }
 
-    /// Gives the strings of a write a shape, and some puts a deadline.
-    pub(super) fn add_shapes(&self, request: &mut Request) {
+    /// Gives some puts a deadline.
+    pub(super) fn add_deadlines(&self, request: &mut Request) {
         let (Request::Write(command), true) = (request, self.run.plan.is_upgrade()) else { return };
         let writes = match &mut command.action {
             Action::Write { write, .. } => std::slice::from_mut(write),
@@ -30,12 +29,6 @@ impl RaftPart<'_> {
             _ => &mut [],
         };
         for write in writes {
-            if let Write::Put { value, .. } = write
-                && let Value::String(text) = value.decode()
-                && let Ok(shaped) = Encoded::new(&Value::Bytes(text))
-            {
-                *value = shaped;
-            }
             // A deadline in the past also gives 1 ms, so the history holds with and without it.
             if let Write::Put { ttl: Some(ttl), .. } = write
                 && ttl.as_ms() == 1
