@@ -290,7 +290,8 @@ fn ending_program_serves_other_processes_and_counts_its_unconfirmed_writes() {
     let late = run(&folder, &["set", config, "app:sessions", "late", "1"]);
     assert_eq!(late.code, 0, "{}", late.stderr);
     let ran = ended(program);
-    assert!(ran.code == 0 && ran.stderr.contains("confirmed 8 of the writes"), "{}", ran.stderr);
+    // The killed nodes have also lost the one entry that they had confirmed.
+    assert!(ran.code == 0 && ran.stderr.contains("confirmed 9 of the writes"), "{}", ran.stderr);
 }
 
 #[test]
