@@ -4,8 +4,9 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
+use serde_json::Value as Json;
+
 use super::options::Options;
-use super::quote::{json_object, json_string};
 use crate::heap::{ALARM, RUN_BYTES_MAX};
 use crate::promises::RUN_ENDS;
 
@@ -57,7 +58,7 @@ fn report(name: &str, details: &str, command: &str, as_json: bool) {
             ("details", details),
             ("reproduce", command),
         ];
-        return println!("{}", json_object(&fields.map(|(key, text)| (key, json_string(text)))));
+        return println!("{}", Json::from_iter(fields));
     }
     println!("\nFAILED: {name}\nviolated invariant \"{promise}\": {sentence}\n{details}");
     println!(

@@ -6,8 +6,9 @@ use std::io::{self, Write};
 use bytes::Bytes;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
-use super::{BINARY_MARK, JsonColumn, TYPE_TAG, to_hex};
+use super::{BINARY_MARK, JsonColumn, TYPE_TAG};
 use crate::core::types::error::Result;
+use crate::core::types::hex;
 use crate::core::types::value::Value;
 use crate::core::types::value::document::{Document, members};
 use crate::core::types::value_types::shape::{ShapeView, SplitEncoding};
@@ -105,7 +106,7 @@ impl<'a> Json<'a> {
             attachments.borrow_mut().push(self.payload.encoding.value.slice_ref(bytes));
             return object.end();
         }
-        object.serialize_entry("hex", &to_hex(bytes))?;
+        object.serialize_entry("hex", &hex::encode(bytes))?;
         if is_marked && text.is_none() {
             object.serialize_entry(BINARY_MARK, &())?;
         }
@@ -152,7 +153,7 @@ pub(super) fn to_typed_name(key: Scalar<'_>, column: JsonColumn) -> String {
         Scalar::Float(float) => format!("f:{float:?}"),
         Scalar::String(bytes) => match column.storable_text(bytes) {
             Some(text) => format!("s:{text}"),
-            None => format!("x:{}", to_hex(bytes)),
+            None => format!("x:{}", hex::encode(bytes)),
         },
     }
 }

@@ -3,7 +3,8 @@
 use std::fmt;
 
 use super::{
-    Call, CallResult, DeleteRequest, LogPosition, Observation, PutRequest, Request, ReturnValue,
+    Call, CallResult, DeleteRequest, IncrementRequest, LogPosition, Observation, PutRequest,
+    Request, ReturnValue,
 };
 use crate::core::check::spec::Rejection;
 use crate::core::types::entry::{
@@ -45,7 +46,8 @@ impl fmt::Display for Request {
             Self::Get(key) => write!(f, "get {key:?}"),
             Self::Entry(key) => write!(f, "entry {key:?}"),
             Self::Has(key) => write!(f, "has {key:?}"),
-            Self::Put(_) if let Some((key, increment)) = self.increment() => {
+            Self::Increment(request) => {
+                let IncrementRequest { key, increment } = request.as_ref();
                 let kept = if increment.keeps_deadline { ", keeping its deadline" } else { "" };
                 write!(f, "add {} to {key:?}{}{kept}", increment.by, ttl_suffix(increment.ttl))
             }

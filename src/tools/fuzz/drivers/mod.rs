@@ -18,7 +18,7 @@ mod redis;
 mod s3;
 mod sql_table;
 pub mod sqlite;
-mod url;
+pub(crate) mod url;
 mod version_names;
 mod wire;
 
