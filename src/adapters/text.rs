@@ -4,12 +4,14 @@
 //! and no byte is replaced.
 
 use std::fmt;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufRead, Read};
 
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 
 /// Length of the longest byte order mark, in bytes.
 const MARK_BYTES_MAX: u64 = 3;
+/// Most text that is decoded at once, in bytes.
+const CHUNK_BYTES: usize = 8_192;
 
 /// The first place at which a file is no text.
 #[derive(Debug)]
@@ -67,46 +69,69 @@ pub fn as_utf8<'a>(mut file: impl BufRead + 'a) -> io::Result<Box<dyn BufRead + 
         return Ok(Box::new(input));
     }
     let decoder = encoding.new_decoder_without_bom_handling();
-    Ok(Box::new(BufReader::new(Transcoder { input, decoder, state: State::Running })))
+    let decoded = io::Cursor::default();
+    Ok(Box::new(Transcoder { input, decoder, decoded, state: State::Running }))
 }
 
 /// Reads UTF-16 as UTF-8. The reader of `encoding_rs_io` would replace what is damaged.
 struct Transcoder<R> {
     input: R,
     decoder: Decoder,
+    /// Text that was decoded but not read. The buffer of a caller may be too small for one character.
+    decoded: io::Cursor<Vec<u8>>,
     state: State,
 }
 
-#[derive(PartialEq)]
 enum State {
     Running,
     Damaged,
     Ended,
 }
 
+impl<R: BufRead> Transcoder<R> {
+    fn decode_chunk(&mut self) -> io::Result<()> {
+        let input = self.input.fill_buf()?;
+        let is_last = input.is_empty();
+        let mut chunk = vec![0; CHUNK_BYTES];
+        let (result, read, written) =
+            self.decoder.decode_to_utf8_without_replacement(input, &mut chunk, is_last);
+        self.input.consume(read);
+        chunk.truncate(written);
+        self.decoded = io::Cursor::new(chunk);
+        match result {
+            DecoderResult::Malformed(..) => self.state = State::Damaged,
+            DecoderResult::InputEmpty if is_last => self.state = State::Ended,
+            DecoderResult::InputEmpty | DecoderResult::OutputFull => {}
+        }
+        Ok(())
+    }
+}
+
+impl<R: BufRead> BufRead for Transcoder<R> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        // The text before a damaged place comes first, so that the error can name its line.
+        while self.decoded.fill_buf()?.is_empty() {
+            match self.state {
+                State::Running => self.decode_chunk()?,
+                State::Ended => break,
+                State::Damaged => {
+                    let problem = "the text is not valid UTF-16; save the file as UTF-8";
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
+                }
+            }
+        }
+        self.decoded.fill_buf()
+    }
+
+    fn consume(&mut self, amount: usize) {
+        self.decoded.consume(amount);
+    }
+}
+
 impl<R: BufRead> Read for Transcoder<R> {
     fn read(&mut self, output: &mut [u8]) -> io::Result<usize> {
-        while self.state == State::Running {
-            let input = self.input.fill_buf()?;
-            let is_last = input.is_empty();
-            let (result, read, written) =
-                self.decoder.decode_to_utf8_without_replacement(input, output, is_last);
-            self.input.consume(read);
-            match result {
-                DecoderResult::Malformed(..) => self.state = State::Damaged,
-                DecoderResult::InputEmpty if is_last => self.state = State::Ended,
-                DecoderResult::InputEmpty | DecoderResult::OutputFull => {}
-            }
-            // The text before a damaged place comes first, so that the error can name its line.
-            if written > 0 {
-                return Ok(written);
-            }
-        }
-        if self.state == State::Damaged {
-            let problem = "the text is not valid UTF-16; save the file as UTF-8";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
-        }
-        Ok(0)
+        self.fill_buf()?;
+        self.decoded.read(output)
     }
 }
 
@@ -128,7 +153,7 @@ mod tests {
                 assert_eq!(decode(&file).unwrap(), text);
 
                 // A pipe may split the mark, a unit or a pair of surrogates.
-                let trickle = as_utf8(BufReader::with_capacity(1, &file[..])).unwrap();
+                let trickle = as_utf8(io::BufReader::with_capacity(1, &file[..])).unwrap();
                 assert_eq!(io::read_to_string(trickle).unwrap(), text);
             }
         }

@@ -64,20 +64,8 @@ impl fmt::Display for FaultText {
             FaultKind::Add => f.write_str("a node joins the cluster"),
             FaultKind::Remove => write!(f, "{node} is removed from the cluster"),
             FaultKind::Transfer => write!(f, "the leader transfers leadership to {node}"),
-            FaultKind::LostMajority if amount > 0 => {
-                f.write_str("the leader crashes, and a majority loses its disks in the election")
-            }
-            FaultKind::LostMajority => {
-                f.write_str("all nodes but one lose their disks, and the survivor is recovered")
-            }
-            FaultKind::Sleep => {
-                let sleepers = match amount {
-                    0 => "all nodes sleep",
-                    1 => "all nodes and their monotonic clocks stop",
-                    _ => "all nodes and all their clocks stop",
-                };
-                write!(f, "{sleepers} for {duration:?}")
-            }
+            FaultKind::LostMajority => f.write_str(lost_majority_in_words(amount)),
+            FaultKind::Sleep => write!(f, "{} for {duration:?}", sleep_in_words(amount)),
             FaultKind::SetClockRight => {
                 write!(f, "the next wrong clock from {node} on is set right")
             }
@@ -89,6 +77,22 @@ impl fmt::Display for FaultText {
             }
             FaultKind::SlowSave => write!(f, "{node} finishes no snapshot for {duration:?}"),
         }
+    }
+}
+
+const fn lost_majority_in_words(amount: i64) -> &'static str {
+    if amount > 0 {
+        "the leader crashes, and a majority loses its disks in the election"
+    } else {
+        "all nodes but one lose their disks, and the survivor is recovered"
+    }
+}
+
+const fn sleep_in_words(stopped_clocks: i64) -> &'static str {
+    match stopped_clocks {
+        0 => "all nodes sleep",
+        1 => "all nodes and their monotonic clocks stop",
+        _ => "all nodes and all their clocks stop",
     }
 }
 

@@ -7,8 +7,9 @@ const BYTES_MAX: u64 = 1_000_000_000_000_000_000;
 
 /// Parses a size such as `65536`, `64MiB` or `1.5 GB`. Returns None for any other text.
 pub(crate) fn parse_size(text: &str) -> Option<u64> {
-    // Programs disagree on whether `64M` counts in powers of 10 or of 2.
-    if !text.ends_with(|last: char| last.is_ascii_digit() || last.eq_ignore_ascii_case(&'b')) {
+    // Programs disagree on whether `64M` counts in powers of 10 or of 2, and `1.5` lacks its unit.
+    let is_count = text.bytes().all(|byte| byte.is_ascii_digit());
+    if !is_count && !text.ends_with(['b', 'B']) {
         return None;
     }
     let bytes = text.parse::<ByteSize>().ok()?.as_u64();
