@@ -170,7 +170,7 @@ impl Recorder {
 
     fn get(&mut self, number: usize) -> (Request, CallResult) {
         let key = self.keys[number].clone();
-        let found = self.machine.record(KeyRef::new(&self.keyspace, &key), UnixMillis(0));
+        let found = self.machine.get(KeyRef::new(&self.keyspace, &key), UnixMillis(0));
         let outcome = match found {
             Some(_) => {
                 CallResult::Ok(ReturnValue::Entry(self.seen[number].clone().expect("it was put")))

@@ -15,7 +15,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser};
 use crate::bug_file::rebuild;
 use crate::check::{CheckOptions, SUITE, check_model, check_mutant};
 use crate::collection::TombstoneModel;
-use crate::conditional_write::ConditionalWriteModel;
+use crate::conditional_write::{ConditionalWriteModel, IncrementModel};
 use crate::engine_bug::EngineBug;
 use crate::exchange::ExchangeModel;
 use crate::group::{ModelGroup, MutantTest, NamedModel};
@@ -41,6 +41,7 @@ const EXIT_CHECK_FAILED: u8 = 1;
 
 const GROUPS: &[Group] = &[
     Group::of::<ConditionalWriteModel>(),
+    Group::of::<IncrementModel>(),
     Group::of::<RaftModel>(),
     Group::of::<ReadIndexModel>(),
     Group::of::<MembershipModel>(),
@@ -95,9 +96,6 @@ struct Args {
     /// Check all models, and then verify that the checker finds each deliberate bug.
     #[arg(long)]
     all: bool,
-    /// With --all: leave out the models whose search has more states than this.
-    #[arg(long, requires = "all", value_name = "STATES")]
-    states_max: Option<usize>,
     /// List the models. With a name or --all, also list invariants and mutants (deliberate bugs).
     #[arg(long)]
     list: bool,
@@ -254,11 +252,7 @@ fn jobs<G: ModelGroup>(args: &Args, trial: Option<&Trial>) -> Result<Vec<Job>, S
         (Some(model), None) => vec![model_job(model)],
         (None, None) => {
             let mutants = G::MUTANTS.iter().filter(|test| trial.is_none() && is_built::<G>(test));
-            let models = G::MODELS.iter().filter(|model| {
-                let scope = if args.deep { &model.deep } else { &model.standard };
-                args.states_max.is_none_or(|most| scope.unique_states <= most)
-            });
-            models.map(model_job).chain(mutants.map(mutant_job)).collect()
+            G::MODELS.iter().map(model_job).chain(mutants.map(mutant_job)).collect()
         }
     })
 }

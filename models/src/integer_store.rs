@@ -25,7 +25,7 @@ impl IntegerStore {
     #[must_use]
     pub fn get(&self, key: &str) -> Option<(i64, Version)> {
         let (keyspace, key) = parse_key(key);
-        let record = self.machine.record(KeyRef::new(&keyspace, &key), self.machine.log_time())?;
+        let record = self.machine.get(KeyRef::new(&keyspace, &key), self.machine.log_time())?;
         Some((record.value.decode().as_integer().expect("the value is an integer"), record.version))
     }
 

@@ -19,7 +19,12 @@
 mod bug_file {
     mod format;
     mod patch;
+    #[expect(dead_code, reason = "the models print no JSON")]
+    #[path = "../quote.rs"]
+    mod quote;
     pub mod rebuild;
+
+    use quote::shell_word;
 }
 
 // Programs use a copy of the modules that contains the deliberate bugs of `models/bugs`. The test

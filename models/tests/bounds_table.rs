@@ -6,7 +6,7 @@ use std::process::Command;
 use std::{env, fs};
 
 use plimsoll_models::collection::TombstoneModel;
-use plimsoll_models::conditional_write::ConditionalWriteModel;
+use plimsoll_models::conditional_write::{ConditionalWriteModel, IncrementModel};
 use plimsoll_models::exchange::ExchangeModel;
 use plimsoll_models::group::ModelGroup;
 use plimsoll_models::lock::LockModel;
@@ -55,6 +55,7 @@ fn table_has_every_model_of_the_command_line() {
 fn all_rows() -> String {
     [
         rows::<ConditionalWriteModel>(),
+        rows::<IncrementModel>(),
         rows::<RaftModel>(),
         rows::<ReadIndexModel>(),
         rows::<MembershipModel>(),

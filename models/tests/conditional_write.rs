@@ -3,7 +3,9 @@
 
 mod support;
 
-use plimsoll_models::conditional_write::{Bounds, ConditionalWriteModel};
+use plimsoll_models::conditional_write::{
+    Bounds, ConditionalWriteModel, IncrementBounds, IncrementModel,
+};
 use support::{bounds, check_model};
 
 #[test]
@@ -25,10 +27,8 @@ fn small_models_hold_and_reach_their_situations() {
 
 #[test]
 fn small_model_with_increments_holds_and_reaches_its_situations() {
-    let result = check_model::<ConditionalWriteModel>(
-        None,
-        bounds("increments=2,writes=2,leases=1,ticks=1"),
-    );
+    let result =
+        check_model::<IncrementModel>(None, bounds("increments=2,writes=2,leases=1,ticks=1"));
     assert_eq!(result.violation.map(|violation| violation.invariant), None);
     assert_eq!(result.unreached_situations, [""; 0]);
 }
@@ -44,6 +44,7 @@ fn unreachable_situation_is_reported() {
 fn impossible_bounds_are_rejected() {
     let texts = ["clients=0", "keys=0", "keys=4", "transactions=1", "damage=1", "puts=1"];
     support::assert_bounds_are_rejected::<Bounds>(&texts);
+    support::assert_bounds_are_rejected::<IncrementBounds>(&texts);
 }
 
 #[cfg(deliberate_bugs)]

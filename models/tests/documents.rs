@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use plimsoll_models::collection::TombstoneModel;
-use plimsoll_models::conditional_write::ConditionalWriteModel;
+use plimsoll_models::conditional_write::{ConditionalWriteModel, IncrementModel};
 use plimsoll_models::exchange::ExchangeModel;
 use plimsoll_models::group::ModelGroup;
 use plimsoll_models::lock::LockModel;
@@ -30,7 +30,7 @@ struct EngineModel {
     mutants: Vec<(&'static str, &'static str, usize)>,
 }
 
-fn engine_models() -> [EngineModel; 9] {
+fn engine_models() -> [EngineModel; 10] {
     fn describe<G: ModelGroup>() -> EngineModel {
         EngineModel {
             invariants: G::INVARIANTS.iter().map(|invariant| invariant.name).collect(),
@@ -40,6 +40,7 @@ fn engine_models() -> [EngineModel; 9] {
     }
     [
         describe::<ConditionalWriteModel>(),
+        describe::<IncrementModel>(),
         describe::<RaftModel>(),
         describe::<ReadIndexModel>(),
         describe::<MembershipModel>(),

@@ -235,7 +235,7 @@ impl FromStr for Schedule {
 
 /// Returns the lines of a schedule, without empty ones, comments and a byte order mark.
 pub(crate) fn content_lines(text: &str) -> impl Iterator<Item = &str> {
-    let lines = text.split(['\n', '\r']).map(str::trim);
+    let lines = text.trim_start_matches('\u{feff}').split(['\n', '\r']).map(str::trim);
     lines.filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
@@ -451,12 +451,16 @@ mod tests {
         assert_eq!(text.parse(), Ok(schedule.clone()));
 
         let with_comment = format!("# A comment.\n\n{text}\n");
-        assert_eq!(with_comment.parse(), Ok(schedule));
+        assert_eq!(with_comment.parse(), Ok(schedule.clone()));
+
+        // Older files name a node `2` instead of `n2`.
+        let old_text = text.replace("message n0>n2", "message 0>2").replace("node=n", "node=");
+        assert_eq!(old_text.parse(), Ok(schedule));
     }
 
     #[test]
     fn omitted_operations_share_a_line_and_are_no_faults() {
-        let text = format!("{}operation 3 5-9: drop\n", sample_schedule());
+        let text = format!("\u{feff}{}operation 3 5-9: drop\n", sample_schedule());
         let schedule: Schedule = text.replace('\n', "\r\n").parse().unwrap();
         assert!(schedule.to_string().contains("\noperation 3 4-9: drop\n"));
         assert_eq!(schedule.fault_count(), 4);
@@ -468,7 +472,7 @@ mod tests {
     #[test]
     fn malformed_schedule_is_rejected() {
         let unknown_version = "plimsoll schedule 9";
-        let link_without_receiver = format!("{}message n1 2: drop node=n0\n", sample_schedule());
+        let link_without_receiver = format!("{}message 1 2: drop node=0\n", sample_schedule());
         for text in ["", unknown_version, &link_without_receiver] {
             assert!(text.parse::<Schedule>().is_err(), "{text:?}");
         }

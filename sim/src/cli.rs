@@ -15,6 +15,7 @@ mod options;
 mod own_bug;
 #[cfg(madsim)]
 pub(crate) mod production;
+mod quote;
 mod simulator;
 mod totals;
 mod watchdog;

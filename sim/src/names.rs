@@ -61,13 +61,13 @@ pub(crate) fn member_names(ids: impl IntoIterator<Item = u64>) -> String {
     if names.is_empty() { "none".to_owned() } else { names.join(", ") }
 }
 
-/// Parses the name of a node, such as `n2`, and returns its index.
+/// Parses the name of a node, such as `n2` or `2`, and returns its index.
 ///
 /// # Errors
 /// Returns a description of the problem.
 pub(crate) fn parse_node(text: &str) -> Result<u8, String> {
-    let index = text.strip_prefix('n').and_then(|digits| digits.parse().ok());
-    index.ok_or_else(|| format!("{text:?} is not the name of a node, such as n0"))
+    let index = text.strip_prefix('n').unwrap_or(text).parse();
+    index.map_err(|_| format!("{text:?} is not the name of a node, such as n0"))
 }
 
 /// Returns the Raft id of the node on a simulated computer.
@@ -100,9 +100,9 @@ mod tests {
     }
 
     #[test]
-    fn node_name_needs_its_prefix() {
-        assert_eq!(parse_node("n2"), Ok(2));
-        for bad in ["", "n", "2", "m2", "n-1", "n300"] {
+    fn node_names_are_parsed_with_and_without_prefix() {
+        assert_eq!((parse_node("n2"), parse_node("2")), (Ok(2), Ok(2)));
+        for bad in ["", "n", "m2", "n-1", "300"] {
             assert!(parse_node(bad).is_err(), "{bad:?}");
         }
     }

@@ -149,7 +149,7 @@ impl Scenario {
     }
 
     pub(crate) fn can_inject(&self, fault: FaultKind) -> bool {
-        self.rates.per_million(fault) > 0 || self.rates.aim.kinds().contains(&fault)
+        self.rates.per_million(fault) > 0
     }
 
     /// Returns true if this scenario can produce a situation, such as a change of leader.
@@ -270,7 +270,10 @@ mod tests {
     fn every_fault_belongs_to_a_scenario() {
         let scenarios = Scenario::all();
         for kind in FaultKind::ALL {
-            assert!(scenarios.iter().any(|scenario| scenario.can_inject(*kind)), "{kind:?}");
+            assert!(
+                scenarios.iter().any(|scenario| scenario.rates.per_million(*kind) > 0),
+                "{kind:?}"
+            );
         }
     }
 

@@ -7,7 +7,6 @@
 //! | `transport` | encrypted connections that carry frames |
 //! | `sql` | SQLite and PostgreSQL |
 //! | `json`, `history` | values as JSON; the recording of histories, and their files |
-//! | `text` | the bytes of a text file as UTF-8 |
 //! | `backup_file` | the file or pipe that takes a backup |
 //! | `explain` | the page of a failure |
 //! | `private_files`, `fork` | modes of new files; files that a forked child closes |
@@ -43,9 +42,6 @@ pub(crate) mod system;
 #[cfg(simulated)]
 #[doc(hidden)]
 pub mod system;
-#[cfg(any(feature = "raft", feature = "store"))]
-#[doc(hidden)]
-pub mod text;
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub mod transport;

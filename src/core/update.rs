@@ -7,7 +7,7 @@
 //! effect at most once, and exactly once if it succeeds.
 
 use crate::core::types::clock::UnixMillis;
-use crate::core::types::entry::{Condition, Deadline, Entry, PutOptions, Ttl, Version};
+use crate::core::types::entry::{Condition, Entry, PutOptions, Ttl, Version};
 use crate::core::types::error::{Error, ErrorKind, Outcome};
 use crate::core::types::increment::Increment;
 use crate::core::types::value::Value;
@@ -43,9 +43,9 @@ pub enum Next {
 /// Returns the options of the put that replaces what the update has read.
 pub fn put_options(seen: Option<&Entry>, expiry: Expiry, now: UnixMillis) -> PutOptions {
     let ttl = match (expiry, seen) {
-        (Expiry::Keep(_), Some(entry)) => entry
-            .expires_at
-            .map(|deadline| Ttl::until(deadline, now).with_rule(Deadline::Kept(deadline))),
+        (Expiry::Keep(_), Some(entry)) => {
+            entry.expires_at.map(|deadline| Ttl::until(deadline, now).kept())
+        }
         (Expiry::Keep(ttl) | Expiry::Replace(ttl), _) => ttl,
     };
     PutOptions {
@@ -54,12 +54,10 @@ pub fn put_options(seen: Option<&Entry>, expiry: Expiry, now: UnixMillis) -> Put
     }
 }
 
-/// Returns the increment with which the store adds to a counter.
-pub const fn increment(by: i64, expiry: Expiry) -> Increment {
-    match expiry {
-        Expiry::Keep(ttl) => Increment { by, ttl, keeps_deadline: true },
-        Expiry::Replace(ttl) => Increment { by, ttl, keeps_deadline: false },
-    }
+/// Returns the options of the put that lets the store add its value to a counter.
+pub const fn increment_options(expiry: Expiry) -> PutOptions {
+    let (Expiry::Keep(ttl) | Expiry::Replace(ttl)) = expiry;
+    PutOptions { ttl, condition: Increment::condition(matches!(expiry, Expiry::Keep(_))) }
 }
 
 /// Returns true if an increment that reads and writes should ask the store to add once more.

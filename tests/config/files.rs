@@ -66,15 +66,6 @@ fn write(path: &Path, text: impl AsRef<[u8]>) {
 }
 
 #[test]
-fn configuration_may_be_utf_16_with_its_byte_order_mark() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("app.yaml");
-    let text = format!("\u{feff}{HEAD}  - {{name: m, kind: store.memory}} # é\n");
-    write(&path, Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes)));
-    assert!(load(&path).unwrap().entry("app:m").is_some());
-}
-
-#[test]
 fn unreadable_configuration_files_are_reported_by_name() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("app.yaml");
@@ -87,7 +78,7 @@ fn unreadable_configuration_files_are_reported_by_name() {
             b"version: \"1.0\"\nnamespace: \xff\n",
             "app.yaml:2:12: the byte 0xFF is not UTF-8; save the file as UTF-8",
         ),
-        (b"\xff\xfev\0e\0r", "app.yaml:1:3: the text is not valid UTF-16"),
+        (b"\xff\xfev\0e\0r\0", "app.yaml:1:1: the byte 0xFF is not UTF-8"),
         (&vec![b'#'; (4 << 20) + 1], "app.yaml: the file has more than 4194304 bytes; split it"),
     ];
     for (bytes, expected) in table {

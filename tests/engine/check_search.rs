@@ -90,8 +90,8 @@ search!(sequential_calls_take_linear_work, 20_000, 1_000_000);
 
 #[test]
 fn lost_increment_is_found_with_linear_work() {
-    let increment = Increment { by: 1, ttl: None, keeps_deadline: true };
-    let add = |outcome| (Request::increment(key(0), increment), outcome);
+    let options = PutOptions { ttl: None, condition: Increment::condition(true) };
+    let add = |outcome| (Request::put(key(0), Value::from(1), options), outcome);
     let repeated =
         Observation { value: Value::from(5_000).into(), version: version(5_001), expires_at: None };
     let outcomes = (1..=5_000).map(entry).chain([CallResult::Ok(ReturnValue::entry(repeated))]);

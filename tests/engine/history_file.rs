@@ -46,7 +46,7 @@ fn values() -> Vec<Value> {
 fn history_file_round_trips_unchanged() {
     let values: Vec<Arc<Value>> = values().into_iter().map(Arc::new).collect();
     for seed in 0..60 {
-        let mut history = generate(Shape { increments: 10, ..Shape::FULL }, seed);
+        let mut history = generate(Shape::FULL, seed);
         for (number, call) in history.calls.iter_mut().enumerate() {
             let value = Arc::clone(&values[number % values.len()]);
             match (&mut call.request, &mut call.outcome) {
@@ -85,21 +85,6 @@ fn equal_values_and_observations_share_memory() {
         other => panic!("{other:?}"),
     };
     assert_eq!(seen(0), seen(1));
-}
-
-#[test]
-fn increment_in_a_file_of_an_earlier_release_is_read_as_one() {
-    let file = |request: &str| {
-        let fields = r#""id":1,"client":1,"node":0,"from":0,"keyspace":"apps","unknown":true"#;
-        read(format!("{HEADER}\n{{{fields},{request}}}\n").as_bytes()).unwrap()
-    };
-    for (mark, keeps) in [(0, false), (1, true)] {
-        let version = format!("ffffffffffff-ffffffff-ffffffffffffffff-ffffffff0{mark}");
-        let old = format!(r#""put":{{"key":"n","value":-2,"ttl_ms":5,"if_version":"{version}"}}"#);
-        let new =
-            format!(r#""increment":{{"key":"n","by":-2,"ttl_ms":5,"keeps_deadline":{keeps}}}"#);
-        assert_eq!(file(&old), file(&new));
-    }
 }
 
 #[test]

@@ -204,13 +204,10 @@ fn history_of_another_kind_is_refused_by_name() {
 #[test]
 fn damaged_file_is_rejected_with_the_cause() {
     let events = in_turn(&["write 1"]);
-    let utf16 = |text: &str| Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
-    let marked = utf16(&format!("\u{feff}{}", table(&events)));
-    assert!(plimsoll::history::formats::read(&marked[..]).is_ok());
+    let utf16 = format!("\u{feff}{}", table(&events));
     let after_table = |line: &[u8]| [table(&events).as_bytes(), line].concat();
     for (bytes, problem) in [
-        (utf16(&table(&events)), "line 1: the file has NUL bytes"),
-        ([&marked[..], b"1"].concat(), "line 3: the text is not valid UTF-16"),
+        (utf16.encode_utf16().flat_map(u16::to_le_bytes).collect(), "line 1: the file is UTF-16"),
         (b"\x1f\x8b\x08".to_vec(), "line 1: the file is compressed"),
         (after_table(b"1\t:inv"), "line 3: the event has no f"),
         (after_table(b"1\t:invoke\t:write"), "line 3: the event has no value"),

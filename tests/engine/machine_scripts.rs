@@ -193,8 +193,8 @@ impl Script {
         match line {
             Line::Get { key, now } => {
                 let key = Key::new(key)?;
-                match self.machine.record(KeyRef::new(&keyspace(), &key), self.now(*now)) {
-                    Some(record) => writeln!(output, "{}", show_record(key.as_str(), &record))?,
+                match self.machine.get(KeyRef::new(&keyspace(), &key), self.now(*now)) {
+                    Some(record) => writeln!(output, "{}", show_record(key.as_str(), record))?,
                     None => writeln!(output, "{key} is absent")?,
                 }
             }
@@ -302,7 +302,6 @@ fn show_outcome(outcome: &ApplyResult) -> Result<String> {
             let written: Vec<_> = written.iter().map(show_written).collect();
             writeln!(output, "{}", written.join(", "))?;
         }
-        CommandResult::Incremented { .. } => unreachable!("no script increments"),
         CommandResult::Advanced(removed) => writeln!(output, "removed {removed}")?,
         CommandResult::SessionOpened(session) => writeln!(output, "session {session:?}")?,
         CommandResult::Refused(refusal) => writeln!(output, "{}", show_refusal(refusal))?,

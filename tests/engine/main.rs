@@ -33,7 +33,6 @@ mod history_file;
 #[cfg(feature = "store")]
 mod history_formats;
 mod hlc_properties;
-mod machine_bytes;
 #[cfg(deliberate_bugs)]
 mod machine_mutants;
 mod machine_properties;

@@ -43,7 +43,7 @@ impl Trial {
                 // The node publishes its state before it responds.
                 let machine = node.published().borrow().machine.clone();
                 let place = KeyRef { keyspace: key.keyspace(), key: key.key().as_bytes() };
-                let record = machine.record(place, UnixMillis(0));
+                let record = machine.get(place, UnixMillis(0));
                 if !self.goes_on(record.is_some_and(|record| record.value == value)) {
                     return;
                 }

@@ -1,6 +1,6 @@
 //! Tests that the work of a node keeps its proportion to the job, and that this catches `bugs/costs`.
 
-use plimsoll::entry::{Condition, Key, Ttl, Version};
+use plimsoll::entry::{Condition, Key, Ttl};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{Action, Command, CommandResult, Increment, QualifiedKey, SessionStamp, Write};
 use plimsoll::raft::{Options, RaftId, Request, RequestId, Success};
@@ -88,23 +88,18 @@ fn increment_that_an_older_leader_has_declined_stays_without_effect() {
     let (mut cluster, at) = led(3, Options::default());
     let opened = execute(&mut cluster, at, Command::new(Action::OpenSession));
     let CommandResult::SessionOpened(session) = opened else { panic!() };
-    let mut send = |seq, action: &Action| {
+    let add = |cluster: &mut Cluster, seq, condition| {
+        let write = put(0, &5.into(), 0, condition);
         let session = Some(SessionStamp { session, seq, min_retry_seq: 0 });
-        execute(&mut cluster, at, Command { session, action: action.clone() })
+        execute(cluster, at, Command { session, action: Action::Write { write, make_room: false } })
     };
     // A leader of 0.1.3 logs this in place of the increment.
-    let write = put(0, &5.into(), 0, Condition::Version(Version::Unversioned));
-    let key = write.key().clone();
-    let declined = send(0, &Action::Write { write, make_room: false });
+    let declined = add(&mut cluster, 0, Increment::DECLINED);
     assert!(matches!(declined, CommandResult::Refused(_)), "{declined:?}");
 
-    let increment = Increment { by: 5, ttl: None, keeps_deadline: true };
-    let add = Action::Increment { key, increment, make_room: false };
-    assert_eq!(send(0, &add), declined);
-    let sums = [1, 2, 1].map(|seq| match send(seq, &add) {
-        CommandResult::Incremented { sum, .. } => sum,
-        other => panic!("{other:?}"),
-    });
+    let increment = Increment::condition(true);
+    assert_eq!(add(&mut cluster, 0, increment), declined);
+    let sums = [1, 2, 1].map(|seq| add(&mut cluster, seq, increment).sum().unwrap().1);
     assert_eq!(sums, [5, 10, 5]);
 }
 

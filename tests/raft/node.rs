@@ -55,7 +55,7 @@ fn elected(voters: u64) -> Cluster {
 
 fn value_of(node: &Node, key: &str) -> Option<Value> {
     let key = KeyRef { keyspace: "app", key: key.as_bytes() };
-    node.machine().record(key, UnixMillis(0)).map(|record| record.value.decode())
+    node.machine().get(key, UnixMillis(0)).map(|record| record.value.decode())
 }
 
 fn write(cluster: &mut Cluster, at: RaftId, action: Action) -> CommandResult {
@@ -118,7 +118,7 @@ pub(crate) fn exact_deadline_stays_if_all_nodes_sleep_while_it_is_forwarded() {
     cluster.tick(40, None);
 
     let machine = cluster.node(follower).machine();
-    let record = machine.record(KeyRef { keyspace: "app", key: b"k" }, now).unwrap();
+    let record = machine.get(KeyRef { keyspace: "app", key: b"k" }, now).unwrap();
     assert_eq!((record.deadline, machine.lag_ms()), (Some(deadline), 0));
 }
 
@@ -137,7 +137,7 @@ fn leader_switches_each_older_format_before_its_first_command_while_a_member_is_
         write(&mut cluster, B, put_with("k", shaped.clone(), Some(ttl)));
 
         let machine = cluster.node(B).machine();
-        let record = machine.record(KeyRef { keyspace: "app", key: b"k" }, now).unwrap();
+        let record = machine.get(KeyRef { keyspace: "app", key: b"k" }, now).unwrap();
         assert_eq!(machine.format(), NEWEST_FORMAT);
         assert_eq!((record.value.decode(), record.deadline), (shaped, Some(deadline)));
     }

@@ -6,7 +6,7 @@
 mod cluster;
 
 use cluster::{Cluster, FIRST, acknowledge, apply, change, commit, entry, ids, send, start, vote};
-use plimsoll::raft::steps::{Action, Change, Configuration, Content, EntryId, Saved};
+use plimsoll::raft::steps::{Action, Change, Configuration, Content, EntryId, Event, Saved};
 use plimsoll::raft::{RaftId, RequestId};
 
 const READ: RequestId = RequestId(7);
@@ -247,7 +247,7 @@ fn follower_commits_only_what_a_message_has_told_it() {
     for content in told {
         let mut cluster = Cluster::with_commit();
         cluster.forbids_by_messages(2, commit(2), "a message has told it");
-        cluster.forbids(2, Action::Received(cluster.message(1, 2, content)), "was sent");
+        cluster.forbids_event(&Event::Received(cluster.message(1, 2, content)), "was sent");
         cluster.deliver(1, 2, content);
         cluster.take(2, [commit(2)]);
     }
@@ -468,7 +468,7 @@ fn node_in_a_later_term_confirms_no_heartbeat() {
     let confirmation = cluster.message(2, 1, Content::Confirmation { context: 10 });
     cluster.enter(2, 3);
     cluster.deliver(1, 2, Content::Heartbeat { commit: 0, context: Some(10) });
-    cluster.forbids(2, Action::Sent(confirmation), "confirms only");
+    cluster.forbids_event(&Event::Sent(confirmation), "confirms only");
 }
 
 #[test]

@@ -173,5 +173,5 @@ pub async fn write(handle: &NodeHandle, key: &str, value: &str) -> Result<Succes
 
 pub fn value_of(machine: &StateMachine, key: &str) -> Option<Value> {
     let key = KeyRef { keyspace: "app", key: key.as_bytes() };
-    machine.record(key, UnixMillis(0)).map(|record| record.value.decode())
+    machine.get(key, UnixMillis(0)).map(|record| record.value.decode())
 }

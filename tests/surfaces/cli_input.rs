@@ -188,17 +188,10 @@ fn json_keeps_its_numbers_or_is_rejected() {
         run(&folder, &["has", "app:records", "k", "--actor=a", "--actor-meta", meta]).code,
         2
     );
-    let half_a_unit = b"\xff\xfe1\x002";
-    let ran = finish(
-        plimsoll(&folder, &[]).args(["set", "app:records", "k", "-", "--json"]),
-        half_a_unit,
-    );
-    assert!(ran.code == 2 && ran.stderr.contains("not valid UTF-16"), "{ran:?}");
-    let utf_16 = b"\xff\xfe[\x001\0]\0";
+    let utf_16 = b"\xff\xfe1\0";
     let ran =
         finish(plimsoll(&folder, &[]).args(["set", "app:records", "k", "-", "--json"]), utf_16);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    assert_eq!(run(&folder, &["get", "app:records", "k"]).stdout.trim_end(), "[1]");
+    assert!(ran.code == 2 && ran.stderr.contains("is UTF-16"), "{ran:?}");
 }
 
 #[test]

@@ -78,7 +78,7 @@ fn invalid_sandbox_limits_are_wrong_usage() {
     for (options, message) in [
         (&["--memory", "8MiB"][..], "--sandbox"),
         (&["--time", "5s"], "--sandbox"),
-        (&["--sandbox", "--memory", "8M"], "write a number of bytes, such as 64MiB"),
+        (&["--sandbox", "--memory", "8MB"], "write a number of bytes, such as 64MiB"),
         (&["--sandbox", "--memory", "1000"], "the least is 1048576"),
         (&["--sandbox", "--time", "5"], "unit"),
         (&["--sandbox", "--time", "0"], "no time to run"),

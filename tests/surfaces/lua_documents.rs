@@ -17,8 +17,7 @@ fn expanded(json: &str) -> String {
 async fn check(stored: &str, script: &str, expected: &str) {
     let config = Config::builder().memory("app:cache", MemoryOptions::default()).build();
     let engine = Plimsoll::open(config.unwrap()).await.unwrap();
-    let store = engine.store("app:cache").await.unwrap();
-    let lua = Lua::new();
+    let (store, lua) = (engine.store("app:cache").await.unwrap(), Lua::new());
     plimsoll::lua::install(&lua, &engine).unwrap();
     store.set("k", payload::decode(expanded(stored).as_bytes()).unwrap(), None).await.unwrap();
 

@@ -122,7 +122,7 @@ pub fn resolved(write: &ResolvedWrite, out: &Attachments) -> Json {
 pub fn change(change: &Change, out: &Attachments) -> Result<Json> {
     let events = change.events.iter().map(|event| {
         let mut json = json!({ "type": event.kind.as_str(), "key": event.key.as_str() });
-        json["entry"] = event.entry.as_ref().map(|written| entry(written, out)).transpose()?.into();
+        json["entry"] = event.entry.as_ref().map(|it| entry(it, out)).transpose()?.into();
         Ok(json)
     });
     let mut json = json!({ "revision": change.revision.to_string() });

@@ -115,7 +115,7 @@ impl Explorer {
     }
 
     fn name_site(&self, line: String, method: String, is_in_library: bool) {
-        self.explorer.name_site(line, method, is_in_library);
+        self.explorer.name_site_with_origin(line, method, is_in_library);
     }
 
     fn answer_body(&self) {

@@ -11,11 +11,12 @@ pub fn run(data: &[u8]) {
     let (result, lines) = import(data.to_vec());
     if let Err(error) = &result {
         assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
-        assert!(error.message().starts_with("line") || error.message().contains("gzip"), "{error}");
+        assert!(error.message().starts_with("line") || data.starts_with(b"\x1f\x8b"), "{error}");
     }
     assert_eq!(import(lines.join("\n").into()), (Ok(()), lines.clone()));
 
-    let Ok(text) = str::from_utf8(data) else { return };
+    // A NUL can make the input UTF-16 already.
+    let Some(text) = str::from_utf8(data).ok().filter(|it| !it.contains('\0')) else { return };
     let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
     let (other_result, others) = import(text.encode_utf16().flat_map(u16::to_le_bytes).collect());
     assert_eq!(result.is_ok(), other_result.is_ok(), "{result:?} {other_result:?}");

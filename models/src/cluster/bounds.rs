@@ -37,14 +37,6 @@ pub struct Bounds {
     pub promotions: u8,
     /// Number of voters that the same membership change removes: n2, and then n1.
     pub removals: u8,
-
-    // Only the model `progress` has options for the remaining fields.
-    /// Number of nodes that start with an empty disk and outside the cluster: n2, and then n1.
-    pub joins: u8,
-    /// Number of requests to promote a node that has joined.
-    pub promotions_after_join: u8,
-    /// If 1, n0 has a higher election priority than the other nodes.
-    pub priorities: u8,
 }
 
 impl Bounds {
@@ -62,9 +54,6 @@ impl Bounds {
         wrong_clocks: 0,
         promotions: 0,
         removals: 0,
-        joins: 0,
-        promotions_after_join: 0,
-        priorities: 0,
     };
 
     /// Like [`Bounds::NO_EVENTS`], but n0 is the leader.
@@ -72,15 +61,6 @@ impl Bounds {
 
     pub(super) const fn node_count(&self) -> u8 {
         VOTERS + self.promotions
-    }
-
-    /// Returns the number of nodes in the first snapshot. The others have higher numbers.
-    pub(crate) const fn founder_count(&self) -> u8 {
-        self.node_count() - self.joins
-    }
-
-    pub(super) const fn priority_of(&self, node: u8) -> i64 {
-        if self.priorities > 0 && node == 0 { 1 } else { 0 }
     }
 
     /// Returns true if a client can change the membership.
@@ -126,6 +106,37 @@ impl Bounds {
             return Err("promotions=1: a learner needs a leader; add leader=1".to_owned());
         }
         Ok(self)
+    }
+}
+
+/// The size of a search: the public [`Bounds`], and the settings that only some models have.
+///
+/// Programs build `Bounds` field by field, so a new setting goes here.
+#[derive(Clone, Copy, Debug)]
+pub struct Setup {
+    pub bounds: Bounds,
+    /// Number of nodes that start with an empty disk and outside the cluster: n2, and then n1.
+    pub joins: u8,
+    /// Number of requests to promote a node that has joined.
+    pub promotions_after_join: u8,
+    /// True if n0 has a higher election priority than the other nodes.
+    pub has_priorities: bool,
+}
+
+impl Setup {
+    /// Returns the number of nodes in the first snapshot. The others have higher numbers.
+    pub const fn founder_count(&self) -> u8 {
+        self.bounds.node_count() - self.joins
+    }
+
+    pub const fn priority_of(&self, node: u8) -> i64 {
+        if self.has_priorities && node == 0 { 1 } else { 0 }
+    }
+}
+
+impl From<Bounds> for Setup {
+    fn from(bounds: Bounds) -> Self {
+        Self { bounds, joins: 0, promotions_after_join: 0, has_priorities: false }
     }
 }
 

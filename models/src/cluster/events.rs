@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 
-use super::bounds::Bounds;
+use super::bounds::{Bounds, Setup};
 use super::entry::node_index;
 use super::input::{ClientRequest, Input, Message};
 use super::member::{Member, Step, StepCache};
@@ -35,7 +35,7 @@ pub struct Effect {
 
 /// Returns the state in which the search starts, and the events that have led to it.
 pub fn start(cache: &StepCache) -> (State, Vec<Event>) {
-    let bounds = &cache.bounds;
+    let bounds = &cache.setup.bounds;
     let mut state = State { cluster: Arc::new(Cluster::new(cache)), network: Vec::new() };
     let election = (bounds.leader > 0).then_some(Input::Timeout);
     let demotion = (bounds.promotions > 0).then_some(Input::Request(ClientRequest::Demote));
@@ -65,11 +65,11 @@ pub fn start(cache: &StepCache) -> (State, Vec<Event>) {
 }
 
 pub fn add_possible_events(cache: &StepCache, state: &State, events: &mut Vec<Event>) {
-    let bounds = &cache.bounds;
+    let bounds = &cache.setup.bounds;
     let counts = state.cluster.counts;
     let mut add = |steps| add_each_loss(Effect::new(cache, state, steps), bounds, events);
     for member in state.cluster.members.iter().filter(|member| member.failure.is_none()) {
-        let joins = requests_for_joins(&cache.bounds, counts, member);
+        let joins = requests_for_joins(&cache.setup, counts, member);
         for input in possible_inputs(bounds, state, member).chain(joins) {
             let step = cache.step(member, input);
             if !step.has_effect() || has_too_many_puts(bounds, &state.cluster, &step.after) {
@@ -126,15 +126,15 @@ fn possible_inputs(bounds: &Bounds, state: &State, member: &Member) -> impl Iter
 }
 
 /// Returns the requests by which a leader adds the next node, or promotes one of its learners.
-fn requests_for_joins(bounds: &Bounds, counts: EventCounts, member: &Member) -> Vec<Input> {
+fn requests_for_joins(setup: &Setup, counts: EventCounts, member: &Member) -> Vec<Input> {
     let mut requests = Vec::new();
     if !member.is_leader() {
         return requests;
     }
-    if counts.joins < bounds.joins {
-        requests.push(Input::Request(ClientRequest::Add(bounds.founder_count() + counts.joins)));
+    if counts.joins < setup.joins {
+        requests.push(Input::Request(ClientRequest::Add(setup.founder_count() + counts.joins)));
     }
-    if counts.promotions_after_join < bounds.promotions_after_join {
+    if counts.promotions_after_join < setup.promotions_after_join {
         for learner in &member.status.learners {
             requests.push(Input::Request(ClientRequest::Promote(node_index(*learner))));
         }

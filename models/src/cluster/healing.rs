@@ -53,7 +53,7 @@ impl Healing {
         // A third node can break a tie, so two nodes that reject each other show only without it.
         // While nodes join, two of the three need not be a majority of the voters.
         let mut absent_nodes = vec![None];
-        if self.steps.bounds.joins == 0 {
+        if self.steps.setup.joins == 0 {
             absent_nodes.extend((0..VOTERS).map(Some));
         }
         absent_nodes.into_iter().find_map(|absent| {

@@ -10,7 +10,7 @@ use plimsoll::clock::{Now, UnixMillis};
 use plimsoll::entry::{Condition, Key};
 use plimsoll::keyspace::Keyspace;
 use plimsoll::kv::{Action, Command, NEWEST_FORMAT, QualifiedKey, StateMachine, Write};
-use plimsoll::raft::steps::{self, Observer};
+use plimsoll::raft::steps::Observer;
 use plimsoll::raft::{
     Body, ClusterId, DiskWrite, Envelope, Identity, Member, MemberChange, Node, Options, Request,
     RequestId, SavedSnapshot, SnapshotJob, Success, first_snapshot_of,
@@ -18,7 +18,7 @@ use plimsoll::raft::{
 use plimsoll::storage::Recovered;
 use plimsoll::value::{Encoded, Value};
 
-use super::bounds::{Bounds, VOTERS};
+use super::bounds::{Bounds, Setup, VOTERS};
 use super::entry::{NodeIndex, node_index, raft_id};
 use super::input::{ClientRequest, Input, Message, Output};
 
@@ -56,21 +56,21 @@ pub struct Host {
     pub identity: Identity,
     observer: Observer,
     now: Now,
-    bounds: Bounds,
+    setup: Setup,
 }
 
 impl Host {
     /// Starts a node of a new cluster, in which all founders are voters. Other nodes have an empty disk.
-    pub fn new(index: NodeIndex, bounds: Bounds) -> (Self, Output) {
+    pub fn new(index: NodeIndex, setup: Setup) -> (Self, Output) {
         let mut durable = Recovered::default();
-        if index < bounds.founder_count() {
-            let founders: Vec<_> = (0..bounds.founder_count()).map(member).collect();
+        if index < setup.founder_count() {
+            let founders: Vec<_> = (0..setup.founder_count()).map(member).collect();
             let machine = StateMachine::with_log_time(EPOCH, START_TIME);
             assert_eq!(machine.format(), NEWEST_FORMAT, "the models check what production runs");
             durable.snapshot = Some(first_snapshot_of(machine, CLUSTER, &founders));
         }
 
-        let has_wrong_clock = bounds.wrong_clocks > 0 && index == WRONG_CLOCK_NODE;
+        let has_wrong_clock = setup.bounds.wrong_clocks > 0 && index == WRONG_CLOCK_NODE;
         let wall = CORRECT_TIME.after(if has_wrong_clock { WRONG_CLOCK_AHEAD_MS } else { 0 });
         let identity = Identity {
             id: raft_id(index),
@@ -78,16 +78,16 @@ impl Host {
             cluster: Some(CLUSTER),
             bootstrap_agreement: None,
         };
-        let mut host = Self::start(identity, durable, Now { monotonic_ms: 0, wall }, bounds);
+        let mut host = Self::start(identity, durable, Now { monotonic_ms: 0, wall }, setup);
         let mut output = Output::default();
         host.collect(&mut output);
         (host, output)
     }
 
-    fn start(identity: Identity, durable: Recovered, now: Now, bounds: Bounds) -> Self {
-        let priority = bounds.priority_of(node_index(identity.id));
+    fn start(identity: Identity, durable: Recovered, now: Now, setup: Setup) -> Self {
+        let priority = setup.priority_of(node_index(identity.id));
         let mut options = Options { heartbeat_ticks: 1, priority, ..Options::default() };
-        if bounds.snapshots > 0 {
+        if setup.bounds.snapshots > 0 {
             // The node takes a snapshot after each entry, and keeps no entry that it covers.
             options.log_bytes_max = 0;
         }
@@ -104,7 +104,7 @@ impl Host {
             waiting: Vec::new(),
             identity,
             now,
-            bounds,
+            setup,
         }
     }
 
@@ -119,7 +119,7 @@ impl Host {
             Input::Sync => self.sync(&mut output),
             Input::Crash => {
                 let identity = Identity { start: self.identity.start + 1, ..self.identity.clone() };
-                *self = Self::start(identity, self.durable.clone(), self.now, self.bounds);
+                *self = Self::start(identity, self.durable.clone(), self.now, self.setup);
             }
         }
         self.collect(&mut output);
@@ -166,7 +166,7 @@ impl Host {
             ClientRequest::Put(value) => Request::Write(put_command(value)),
             ClientRequest::Read(_) => Request::Read,
             ClientRequest::Demote => Request::Change(vec![MemberChange::Demote(raft_id(LEARNER))]),
-            ClientRequest::Change => Request::Change(membership_change(&self.bounds)),
+            ClientRequest::Change => Request::Change(membership_change(&self.setup.bounds)),
             ClientRequest::Add(node) => {
                 Request::Change(vec![MemberChange::AddLearner(member(node))])
             }
@@ -238,11 +238,7 @@ impl Host {
             self.observer.record_write(&write);
             self.unsynced.push(write);
         }
-        // The rules about messages need the past of a run, which the model does not keep.
-        let steps = self.observer.steps(&self.node).into_iter();
-        output.abstract_steps.extend(steps.filter(|step| {
-            !matches!(step.action, steps::Action::Sent(_) | steps::Action::Received(_))
-        }));
+        output.abstract_steps.extend(self.observer.steps(&self.node));
         self.snapshot_job = self.node.poll_snapshot().or(self.snapshot_job.take());
     }
 

@@ -15,7 +15,7 @@ use plimsoll::storage::{HardState, StoredEntry};
 use raft_rs::eraftpb::EntryType;
 
 use super::abstraction::{AbstractSteps, Abstraction, AbstractionCache};
-use super::bounds::Bounds;
+use super::bounds::Setup;
 use super::entry::{Entry, NodeIndex, node_index};
 use super::host::{Host, RemovalNotice};
 use super::input::{Input, Output, hash_of};
@@ -63,7 +63,7 @@ pub struct Step {
 /// The member states and steps that a search has computed so far.
 #[derive(Debug)]
 pub struct StepCache {
-    pub bounds: Bounds,
+    pub setup: Setup,
     bug: Option<EngineBug>,
     members: Mutex<HashMap<u64, Arc<Member>>>,
     /// Steps by the fingerprint of the member before the step, and by the input.
@@ -73,15 +73,15 @@ pub struct StepCache {
 }
 
 impl StepCache {
-    pub fn new(bounds: Bounds, bug: Option<EngineBug>, has_abstraction: bool) -> Self {
+    pub fn new(setup: Setup, bug: Option<EngineBug>, has_abstraction: bool) -> Self {
         let abstractions = has_abstraction.then(AbstractionCache::default);
-        Self { bounds, bug, members: Mutex::default(), steps: Mutex::default(), abstractions }
+        Self { setup, bug, members: Mutex::default(), steps: Mutex::default(), abstractions }
     }
 
     /// Returns a member of a new cluster, and the abstract steps of its start.
     pub fn first_member(&self, index: NodeIndex) -> (Arc<Member>, AbstractSteps) {
         EngineBug::activate(self.bug);
-        let (host, output) = Host::new(index, self.bounds);
+        let (host, output) = Host::new(index, self.setup);
         (self.member_for(&host, Vec::new()), AbstractSteps::new(output.abstract_steps))
     }
 
@@ -122,7 +122,7 @@ impl StepCache {
     /// Returns a running host that has handled the inputs.
     pub fn rebuild(&self, index: NodeIndex, inputs: &[Input]) -> Host {
         EngineBug::activate(self.bug);
-        let (mut host, _) = Host::new(index, self.bounds);
+        let (mut host, _) = Host::new(index, self.setup);
         inputs.iter().for_each(|input| drop(host.handle(input)));
         host
     }

@@ -44,7 +44,7 @@ use crate::engine_bug::EngineBug;
 use crate::group::{Invariant, ModelGroup, MutantTest, NamedModel, event_between};
 use crate::search::RunMode;
 pub use bounds::Bounds;
-pub(crate) use bounds::VOTERS;
+pub(crate) use bounds::{Setup, VOTERS};
 pub(crate) use entry::{Content, node_names};
 pub use events::Event;
 pub(crate) use healing::{Healing, Stall};
@@ -119,17 +119,13 @@ impl<S: Subject> ClusterModel<S> {
     ///
     /// A bug often violates several invariants. Its test names one, to show that this invariant
     /// finds the bug without the help of the others.
-    pub(crate) fn new(
-        bounds: Bounds,
-        bug: Option<EngineBug>,
-        only_invariant: Option<&str>,
-    ) -> Self {
+    pub(crate) fn new(setup: Setup, bug: Option<EngineBug>, only_invariant: Option<&str>) -> Self {
         let mut checks = S::checks();
         if let Some(name) = only_invariant {
             checks.retain(|check| check.invariant.name == name);
         }
         let has_abstraction = checks.iter().any(|check| check.invariant.name == ALLOWED_STEPS);
-        let steps = Arc::new(StepCache::new(bounds, bug, has_abstraction));
+        let steps = Arc::new(StepCache::new(setup, bug, has_abstraction));
         Self { checks, steps, run_mode: RunMode::new_search(), subject: PhantomData }
     }
 
@@ -176,7 +172,7 @@ impl<S: Subject> ClusterModel<S> {
 
     /// Returns the lines of a counterexample, without the violated invariant.
     pub(crate) fn numbered_lines(&self, states: &[State]) -> Vec<String> {
-        trace::numbered_lines(&self.steps.bounds, &self.events_between(states))
+        trace::numbered_lines(&self.steps.setup, &self.events_between(states))
     }
 
     fn events_between(&self, states: &[State]) -> Vec<Event> {
@@ -202,7 +198,7 @@ impl<S: Subject> Model for ClusterModel<S> {
 
     fn properties(&self) -> Vec<Property<Self>> {
         let mut properties = self.invariants();
-        properties.extend(S::situations(&self.steps.bounds));
+        properties.extend(S::situations(&self.steps.setup.bounds));
         properties
     }
 }
@@ -216,7 +212,7 @@ impl<S: Subject> ModelGroup for ClusterModel<S> {
     const MUTANTS: &'static [MutantTest<EngineBug, Bounds>] = S::MUTANTS;
 
     fn for_search(bug: Option<EngineBug>, bounds: Bounds) -> Self {
-        Self::new(bounds, bug, bug.map(|bug| Self::mutant_test(bug).violates))
+        Self::new(bounds.into(), bug, bug.map(|bug| Self::mutant_test(bug).violates))
     }
 
     fn for_browser(&self) -> Self {
@@ -233,12 +229,12 @@ impl<S: Subject> ModelGroup for ClusterModel<S> {
     }
 
     fn changes(&self, states: &[State]) -> Vec<Vec<(String, String, String)>> {
-        trace::changes(&self.steps.bounds, &states[0].cluster, &self.events_between(states))
+        trace::changes(&self.steps.setup.bounds, &states[0].cluster, &self.events_between(states))
     }
 
     fn script(&self, states: &[State]) -> Option<String> {
         let (_, mut events) = events::start(&self.steps);
         events.extend(self.events_between(states));
-        Some(script::write(&self.steps.bounds, &events))
+        Some(script::write(&self.steps.setup, &events))
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use plimsoll::raft::MemberChange;
 
-use super::bounds::Bounds;
+use super::bounds::{Bounds, Setup};
 use super::entry::node_index;
 use super::events::Event;
 use super::host::{
@@ -13,11 +13,11 @@ use super::host::{
 use super::input::{ClientRequest, Input, Message};
 
 /// Returns the script for all events since the creation of the cluster.
-pub fn write(bounds: &Bounds, events: &[Event]) -> String {
-    let mut lines =
-        vec![format!("nodes {} voters {}", bounds.node_count(), bounds.founder_count())];
-    if bounds.priorities > 0 {
-        lines.push(format!("n0 has priority {}", bounds.priority_of(0)));
+pub fn write(setup: &Setup, events: &[Event]) -> String {
+    let bounds = &setup.bounds;
+    let mut lines = vec![format!("nodes {} voters {}", bounds.node_count(), setup.founder_count())];
+    if setup.has_priorities {
+        lines.push(format!("n0 has priority {}", setup.priority_of(0)));
     }
     if bounds.wrong_clocks > 0 {
         // A leader without the correct time uses that of the first snapshot, which must be older.

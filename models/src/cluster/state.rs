@@ -45,12 +45,12 @@ impl Cluster {
     pub(super) fn new(cache: &StepCache) -> Self {
         let mut members = Vec::new();
         let mut abstraction = Abstraction::initial();
-        for node in 0..cache.bounds.node_count() {
+        for node in 0..cache.setup.bounds.node_count() {
             let (member, start) = cache.first_member(node);
             cache.take_abstract_steps(&mut abstraction, &start);
             members.push(member);
         }
-        let history = Arc::new(History::new(cache.bounds.founder_count()));
+        let history = Arc::new(History::new(cache.setup.founder_count()));
         Self {
             members,
             abstraction,

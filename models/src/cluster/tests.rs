@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 use fastrand::Rng;
 
-use super::bounds::Bounds;
+use super::bounds::{Bounds, Setup};
 use super::events::{add_possible_events, start};
 use super::host::Host;
 use super::input::{Input, Output};
@@ -21,8 +21,8 @@ const TICKS_PER_WALK: usize = 8;
 
 #[test]
 fn rebuilt_node_reacts_like_a_long_lived_node() {
-    let parse = |text: &str| text.parse::<Bounds>().unwrap();
-    let mut all_bounds = Vec::from(
+    let parse = |text: &str| Setup::from(text.parse::<Bounds>().unwrap());
+    let mut setups = Vec::from(
         [
             "messages=3,timeouts=3,puts=2,crashes=1,slow-syncs=2,wrong-clocks=1",
             "messages=3,leader=1,timeouts=2,puts=1,forwards=1,reads=2,crashes=1,slow-syncs=1",
@@ -31,10 +31,10 @@ fn rebuilt_node_reacts_like_a_long_lived_node() {
         .map(parse),
     );
     let with_leader = parse("messages=3,leader=1,timeouts=1,puts=1,crashes=1");
-    all_bounds.push(Bounds { joins: 2, promotions_after_join: 2, ..with_leader });
-    all_bounds.push(Bounds { priorities: 1, ..with_leader });
-    for bounds in all_bounds {
-        let cache = StepCache::new(bounds, None, true);
+    setups.push(Setup { joins: 2, promotions_after_join: 2, ..with_leader });
+    setups.push(Setup { has_priorities: true, ..with_leader });
+    for setup in setups {
+        let cache = StepCache::new(setup, None, true);
         let shortcuts: usize = (0..WALKS).map(|seed| walk_at_random(&cache, seed)).sum();
         assert!(shortcuts > 1_000, "only {shortcuts} steps compared nodes with different pasts");
     }
@@ -44,7 +44,7 @@ fn rebuilt_node_reacts_like_a_long_lived_node() {
 fn walk_at_random(cache: &StepCache, seed: u64) -> usize {
     let mut rng = Rng::with_seed(seed);
     let mut hosts: Vec<_> =
-        (0..cache.bounds.node_count()).map(|node| Host::new(node, cache.bounds).0).collect();
+        (0..cache.setup.bounds.node_count()).map(|node| Host::new(node, cache.setup).0).collect();
     let mut inputs = vec![Vec::new(); hosts.len()];
     let mut shortcuts = 0;
     let mut compare = |step: &Step| {

@@ -4,7 +4,7 @@
 
 use plimsoll::raft::{Body, Role};
 
-use super::bounds::{Bounds, VOTERS};
+use super::bounds::{Bounds, Setup, VOTERS};
 use super::entry::{Entry, node_index};
 use super::events::{Event, is_slow_sync};
 use super::host::{LEARNER, WRONG_CLOCK_NODE};
@@ -14,9 +14,9 @@ use super::script::describe_change;
 use super::state::Cluster;
 use crate::trace_format::step_line;
 
-pub fn numbered_lines(bounds: &Bounds, events: &[Event]) -> Vec<String> {
-    let sentences = events.iter().filter_map(|event| describe_event(bounds, event));
-    let numbered = [describe_start(bounds)].into_iter().chain(sentences).enumerate();
+pub fn numbered_lines(setup: &Setup, events: &[Event]) -> Vec<String> {
+    let sentences = events.iter().filter_map(|event| describe_event(&setup.bounds, event));
+    let numbered = [describe_start(setup)].into_iter().chain(sentences).enumerate();
     numbered.map(|(number, sentence)| step_line(number, &sentence)).collect()
 }
 
@@ -51,16 +51,17 @@ fn state_of(member: &Member) -> [(String, String, String); 6] {
     parts.map(|(name, value)| (format!("n{index}"), name.to_owned(), value))
 }
 
-fn describe_start(bounds: &Bounds) -> String {
-    let mut facts = vec![match bounds.founder_count() {
+fn describe_start(setup: &Setup) -> String {
+    let bounds = &setup.bounds;
+    let mut facts = vec![match setup.founder_count() {
         _ if bounds.leader == 0 => "n0, n1 and n2 are voters without a leader".to_owned(),
         1 => "n0 is the only voter, and leads in term 2".to_owned(),
         2 => "n0 leads the voter n1 in term 2".to_owned(),
         _ => "n0 leads the voters n1 and n2 in term 2".to_owned(),
     }];
     facts.extend((bounds.promotions > 0).then(|| format!("n{LEARNER} is a learner")));
-    facts.extend((bounds.founder_count()..VOTERS).map(|node| format!("n{node} has an empty disk")));
-    facts.extend((bounds.priorities > 0).then(|| "n0 has the highest priority".to_owned()));
+    facts.extend((setup.founder_count()..VOTERS).map(|node| format!("n{node} has an empty disk")));
+    facts.extend(setup.has_priorities.then(|| "n0 has the highest priority".to_owned()));
     let wrong_clock = format!("the clock of n{WRONG_CLOCK_NODE} is an hour ahead");
     facts.extend((bounds.wrong_clocks > 0).then_some(wrong_clock));
     facts.join("; ")

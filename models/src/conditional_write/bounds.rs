@@ -5,9 +5,8 @@ use std::str::FromStr;
 
 use crate::group::{format_bounds, parse_bounds};
 
-const NAMES: &str = "clients, keys, writes, conditions, leases, deletes, transactions, \
-    increments, delays, retries, duplicates, abandons, ticks, rewinds, removals, restores, \
-    evictions, snapshots or damage";
+pub const NAMES: &str = "clients, keys, writes, conditions, leases, deletes, transactions, delays, \
+    retries, duplicates, abandons, ticks, rewinds, removals, restores, evictions, snapshots or damage";
 
 /// The size of a model. Most fields limit how often an event happens in one run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -16,7 +15,7 @@ pub struct Bounds {
     pub clients: u8,
     /// Number of keys, at most 3.
     pub keys: u8,
-    /// Writes of all kinds. The next five fields limit how many of them are not plain puts.
+    /// Writes of all kinds. The next four fields limit how many of them are not plain puts.
     pub writes: u8,
     /// Writes with a condition.
     pub conditions: u8,
@@ -26,8 +25,6 @@ pub struct Bounds {
     pub deletes: u8,
     /// Transactions on the first two keys.
     pub transactions: u8,
-    /// Increments. One with a time to live also counts as a lease.
-    pub increments: u8,
     /// Writes whose messages can be delayed or lost. Each other write finishes in one event.
     pub delays: u8,
     /// Requests that a client sends again after a timeout.
@@ -63,7 +60,6 @@ impl Bounds {
         leases: 0,
         deletes: 0,
         transactions: 0,
-        increments: 0,
         delays: 0,
         retries: 0,
         duplicates: 0,
@@ -77,7 +73,7 @@ impl Bounds {
         damage: 0,
     };
 
-    fn field(&mut self, name: &str) -> Option<&mut u8> {
+    pub(super) fn field(&mut self, name: &str) -> Option<&mut u8> {
         Some(match name {
             "clients" => &mut self.clients,
             "keys" => &mut self.keys,
@@ -86,7 +82,6 @@ impl Bounds {
             "leases" => &mut self.leases,
             "deletes" => &mut self.deletes,
             "transactions" => &mut self.transactions,
-            "increments" => &mut self.increments,
             "delays" => &mut self.delays,
             "retries" => &mut self.retries,
             "duplicates" => &mut self.duplicates,
@@ -102,7 +97,7 @@ impl Bounds {
         })
     }
 
-    fn validate(self) -> Result<Self, String> {
+    pub(super) fn validate(self) -> Result<Self, String> {
         let problem = match self {
             Self { clients: 0, .. } => "clients=0: set 1 or more",
             Self { keys: 0 | 4.., .. } => "keys: the model has three keys; set 1 to 3",

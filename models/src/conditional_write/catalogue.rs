@@ -1,4 +1,4 @@
-//! The named models, and the deliberate bugs that they refute.
+//! The named models, and the deliberate bugs of `bugs/machine` that they refute.
 
 use super::bounds::Bounds;
 use super::invariants::{
@@ -10,7 +10,7 @@ use crate::group::{MutantTest, NamedModel, SearchScope};
 const BASE: Bounds = Bounds::BASE;
 
 pub const MODELS: &[NamedModel<Bounds>] =
-    &[MAIN, REPEATS, EXPIRY, TRANSACT, RESTORE, EVICTION, DAMAGE, INCREMENT, INCREMENT_RETRIES];
+    &[MAIN, REPEATS, EXPIRY, TRANSACT, RESTORE, EVICTION, DAMAGE];
 
 const MAIN: NamedModel<Bounds> = {
     let bounds = Bounds {
@@ -126,38 +126,6 @@ const DAMAGE: NamedModel<Bounds> = {
     }
 };
 
-const INCREMENT: NamedModel<Bounds> = {
-    let bounds = Bounds { increments: 3, leases: 2, deletes: 1, ticks: 2, removals: 1, ..BASE };
-    NamedModel {
-        name: "increment",
-        about: "a counter overflows, expires, and is replaced or deleted",
-        standard: SearchScope { bounds, unique_states: 155_442 },
-        deep: SearchScope { bounds: Bounds { writes: 4, ..bounds }, unique_states: 1_431_034 },
-    }
-};
-
-const INCREMENT_RETRIES: NamedModel<Bounds> = {
-    let bounds = Bounds {
-        clients: 2,
-        writes: 2,
-        increments: 2,
-        delays: 2,
-        retries: 1,
-        duplicates: 1,
-        snapshots: 1,
-        ..BASE
-    };
-    NamedModel {
-        name: "increment-retries",
-        about: "two clients increment one key, while messages are late, lost or repeated",
-        standard: SearchScope { bounds, unique_states: 57_912 },
-        deep: SearchScope {
-            bounds: Bounds { leases: 1, abandons: 1, ..bounds },
-            unique_states: 365_275,
-        },
-    }
-};
-
 pub const MUTANTS: &[MutantTest<EngineBug, Bounds>] = &[
     refutes(&EXPIRY, "absent-condition-sees-an-expired-entry", LINEARIZABLE, 3),
     refutes(&RESTORE, "condition-compares-revisions-only", LINEARIZABLE, 5),
@@ -169,8 +137,6 @@ pub const MUTANTS: &[MutantTest<EngineBug, Bounds>] = &[
     refutes(&EXPIRY, "overwriting-keeps-the-old-deadline", LINEARIZABLE, 2),
     refutes(&MAIN, "page-starts-at-the-cursor", LINEARIZABLE, 1),
     refutes(&EXPIRY, "ttl-starts-at-the-command-timestamp", LINEARIZABLE, 4),
-    refutes(&INCREMENT, "counter-wraps-around", LINEARIZABLE, 2),
-    refutes(&INCREMENT, "increment-renews-the-deadline", LINEARIZABLE, 2),
     refutes(&TRANSACT, "failed-transaction-keeps-earlier-writes", UNIQUE_VERSIONS, 3),
     refutes(&RESTORE, "restore-keeps-the-epoch", UNIQUE_VERSIONS, 4),
     refutes(&REPEATS, "late-retry-is-applied-again", APPLIED_ONCE, 3),

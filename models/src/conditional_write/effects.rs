@@ -15,6 +15,7 @@ impl State {
         let mut next = Self { budget: budget_after(self.budget, &event)?, ..self.clone() };
         match event {
             Event::Send { client, write, is_delayed } => {
+                next.increments_left -= u8::from(write.is_increment());
                 let call = next.send(client, write);
                 if !is_delayed {
                     next.deliver(call, 0);

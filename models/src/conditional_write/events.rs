@@ -96,7 +96,7 @@ fn possible_writes(state: &State) -> Vec<Write> {
             writes.push(Write { steps, makes_room: true });
         }
     }
-    if state.budget.increments > 0 {
+    if state.increments_left > 0 {
         let increments = (0..state.budget.keys.into()).flat_map(possible_increments);
         writes.extend(increments.map(|step| Write { steps: vec![step], makes_room: false }));
     }
@@ -146,7 +146,6 @@ pub fn budget_after(mut budget: Bounds, event: &Event) -> Option<Bounds> {
             spend(&mut budget.leases, write.steps.iter().any(|step| step.kind.has_ttl()))?;
             spend(&mut budget.deletes, has(StepKind::Delete))?;
             spend(&mut budget.transactions, write.is_transaction())?;
-            spend(&mut budget.increments, write.is_increment())?;
             spend(&mut budget.removals, write.makes_room)?;
             spend(&mut budget.delays, *is_delayed)?;
         }

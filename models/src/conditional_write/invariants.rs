@@ -62,7 +62,7 @@ fn check_reads(state: &State) -> Check {
     let (store, spec) = (&state.store, &state.oracle.spec);
     let show = |entries: &[Entry]| words::list(entries.iter().map(words::entry));
     for full_key @ (_, key) in &KEYS[..state.budget.keys.into()] {
-        let actual = store.get(full_key).map(|record| to_entry(key.clone(), &record));
+        let actual = store.get(full_key).map(|record| to_entry(key.clone(), record));
         let expected = spec.entry(READ_CLOCK, full_key);
         if actual != expected {
             let (actual, expected) = (show(actual.as_slice()), show(expected.as_slice()));

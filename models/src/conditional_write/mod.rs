@@ -4,8 +4,7 @@
 //! Clients number their writes with the engine's `raft::ClientSession`, and may have several in flight.
 //! A write puts or deletes a key, or is a transaction on two keys. It can have a time to live, and can
 //! require that its key is absent or has a version. That version is any one that a get could have
-//! returned earlier, however long ago. An increment adds 1, the largest integer or the smallest one,
-//! and can keep the deadline of its key.
+//! returned earlier, however long ago. In [`IncrementModel`], clients also increment keys.
 //!
 //! The network loses, delays, reorders and repeats requests, and loses and delays responses. A client
 //! without a response retries, or gives up with an unknown outcome. The leader's clock advances and goes
@@ -16,7 +15,6 @@
 //!   state, and entries expire by *log time*, the highest timestamp of any command so far.
 //!   Opening a session is a single step that always succeeds.
 //! - The retry loop of `cluster::ClusterSession`, which does IO. The model's clients take its place.
-//! - Increments of values that are no integers, and increments that make room in a full store.
 //! - Size limits, except the number of sessions. `models/README.md` lists the deliberate bugs that exceed them.
 //!
 //! # Bounds
@@ -49,6 +47,7 @@ mod bounds;
 mod catalogue;
 mod effects;
 mod events;
+mod increment;
 mod invariants;
 mod oracle;
 mod script;
@@ -59,6 +58,8 @@ mod trace;
 mod words;
 mod write;
 
+use std::borrow::Borrow;
+
 use stateright::{Model, Property};
 
 use crate::engine_bug::EngineBug;
@@ -67,6 +68,7 @@ use crate::search::RunMode;
 use crate::trace_format::step_line;
 pub use bounds::Bounds;
 use events::Event;
+pub use increment::{IncrementBounds, IncrementModel};
 use invariants::{APPLIED_ONCE, LINEARIZABLE, REVISIONS, SESSIONS, SNAPSHOTS, UNIQUE_VERSIONS};
 use state::State;
 
@@ -77,13 +79,35 @@ pub struct ConditionalWriteModel {
     /// The invariant that the bug must violate, or None to check all invariants.
     only_invariant: Option<&'static str>,
     bounds: Bounds,
+    /// Number of writes that may be increments.
+    increments: u8,
     run_mode: RunMode,
 }
 
 impl ConditionalWriteModel {
-    fn holds(&self, invariant: &str, state: &State) -> bool {
-        EngineBug::activate(self.bug);
-        self.run_mode.hide_later_violations(invariants::check(invariant, state).is_ok())
+    /// Returns the invariants and situations as properties of this model, or of a model that contains it.
+    fn properties_of<M: Model<State = State> + Borrow<Self>>(&self) -> Vec<Property<M>> {
+        let mut properties: Vec<Property<M>> = vec![
+            Property::always(LINEARIZABLE, |model, state| Self::holds(model, LINEARIZABLE, state)),
+            Property::always(UNIQUE_VERSIONS, |model, state| {
+                Self::holds(model, UNIQUE_VERSIONS, state)
+            }),
+            Property::always(APPLIED_ONCE, |model, state| Self::holds(model, APPLIED_ONCE, state)),
+            Property::always(SESSIONS, |model, state| Self::holds(model, SESSIONS, state)),
+            Property::always(REVISIONS, |model, state| Self::holds(model, REVISIONS, state)),
+            Property::always(SNAPSHOTS, |model, state| Self::holds(model, SNAPSHOTS, state)),
+        ];
+        match self.only_invariant {
+            Some(name) => properties.retain(|property| property.name == name),
+            None => properties.extend(situations::situations(self.bounds)),
+        }
+        properties
+    }
+
+    fn holds<M: Borrow<Self>>(model: &M, invariant: &str, state: &State) -> bool {
+        let model: &Self = model.borrow();
+        EngineBug::activate(model.bug);
+        model.run_mode.hide_later_violations(invariants::check(invariant, state).is_ok())
     }
 
     fn events_between(&self, states: &[State]) -> Vec<Event> {
@@ -98,7 +122,7 @@ impl Model for ConditionalWriteModel {
 
     fn init_states(&self) -> Vec<State> {
         EngineBug::activate(self.bug);
-        vec![State::new(self.bounds)]
+        vec![State::new(self.bounds, self.increments)]
     }
 
     fn actions(&self, state: &State, events: &mut Vec<Event>) {
@@ -111,21 +135,7 @@ impl Model for ConditionalWriteModel {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        let mut properties = vec![
-            Property::<Self>::always(LINEARIZABLE, |model, state| model.holds(LINEARIZABLE, state)),
-            Property::<Self>::always(UNIQUE_VERSIONS, |model, state| {
-                model.holds(UNIQUE_VERSIONS, state)
-            }),
-            Property::<Self>::always(APPLIED_ONCE, |model, state| model.holds(APPLIED_ONCE, state)),
-            Property::<Self>::always(SESSIONS, |model, state| model.holds(SESSIONS, state)),
-            Property::<Self>::always(REVISIONS, |model, state| model.holds(REVISIONS, state)),
-            Property::<Self>::always(SNAPSHOTS, |model, state| model.holds(SNAPSHOTS, state)),
-        ];
-        match self.only_invariant {
-            Some(name) => properties.retain(|property| property.name == name),
-            None => properties.extend(situations::situations(self.bounds)),
-        }
-        properties
+        self.properties_of()
     }
 }
 
@@ -139,7 +149,7 @@ impl ModelGroup for ConditionalWriteModel {
 
     fn for_search(bug: Option<EngineBug>, bounds: Bounds) -> Self {
         let only_invariant = bug.map(|bug| Self::mutant_test(bug).violates);
-        Self { bug, only_invariant, bounds, run_mode: RunMode::new_search() }
+        Self { bug, only_invariant, bounds, increments: 0, run_mode: RunMode::new_search() }
     }
 
     fn for_browser(&self) -> Self {

@@ -58,7 +58,7 @@ impl Oracle {
             OperationResult::Deleted(was_present) => StepResult::Deleted(was_present),
             OperationResult::Checked => StepResult::Checked,
         };
-        let now = self.spec.time();
+        let (now, operations) = (self.spec.time(), write.operations(value));
         let results = match write.increment() {
             Some(increment) => {
                 self.spec.increment(now, &KEYS[write.steps[0].key], increment).map(|entry| {
@@ -68,7 +68,6 @@ impl Oracle {
                 })
             }
             None => {
-                let operations = write.operations(value);
                 let results =
                     self.spec.commit(now, write.keyspace(), &operations, write.makes_room);
                 results.map(|results| results.into_iter().map(to_step_result).collect())

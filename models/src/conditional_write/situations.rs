@@ -2,18 +2,17 @@
 
 use plimsoll::entry::EventKind;
 use plimsoll::error::ErrorKind;
-use stateright::Property;
+use stateright::{Model, Property};
 
-use super::ConditionalWriteModel;
 use super::bounds::Bounds;
 use super::invariants::responses;
 use super::state::{Call, State, Status};
-use super::write::{Response, StepKind, StepResult};
+use super::write::Response;
 
 /// Returns the situations that a search must reach. Each is required if its bound is above 0.
-pub fn situations(bounds: Bounds) -> Vec<Property<ConditionalWriteModel>> {
+pub fn situations<M: Model<State = State>>(bounds: Bounds) -> Vec<Property<M>> {
     let mut all = Vec::new();
-    let mut require = |bound: u8, name, condition: fn(&ConditionalWriteModel, &State) -> bool| {
+    let mut require = |bound: u8, name, condition: fn(&M, &State) -> bool| {
         all.extend((bound > 0).then(|| Property::sometimes(name, condition)));
     };
     // Hard cases for `linearizable`.
@@ -28,14 +27,6 @@ pub fn situations(bounds: Bounds) -> Vec<Property<ConditionalWriteModel>> {
     require(bounds.rewinds, "the clock is behind log time", |_, state| {
         state.clock < state.store.machine.log_time()
     });
-    require(bounds.increments.saturating_sub(1), "an increment would overflow", |_, state| {
-        state.calls.iter().any(|call| has_overflowed(call))
-    });
-    require(
-        bounds.increments.min(bounds.leases),
-        "an increment inherits a deadline",
-        |_, state| has_applied_call(state, has_inherited_deadline),
-    );
     // Hard cases for `unique-versions`.
     require(bounds.writes, "readers see two versions", |_, state| state.seen.len() > 1);
     require(bounds.restores, "a restore takes back a revision", |_, state| {
@@ -45,9 +36,6 @@ pub fn situations(bounds: Bounds) -> Vec<Property<ConditionalWriteModel>> {
     // Hard cases for `applied-once`.
     require(bounds.retries, "a write and its retry both arrive", |_, state| {
         has_applied_call(state, |it| it.requests.iter().filter(|it| it.is_delivered).count() > 1)
-    });
-    require(bounds.increments.min(bounds.retries), "an increment arrives twice", |_, state| {
-        has_applied_call(state, |call| call.write.is_increment() && call.deliveries.len() > 1)
     });
     require(bounds.duplicates, "a duplicate arrives after its result is dropped", |_, state| {
         has_applied_call(state, |call| {
@@ -75,21 +63,6 @@ fn has_response(state: &State, is_match: fn(&Response) -> bool) -> bool {
     responses(state).any(|(_, response, _)| is_match(response))
 }
 
-fn has_applied_call(state: &State, is_match: fn(&Call) -> bool) -> bool {
+pub fn has_applied_call(state: &State, is_match: fn(&Call) -> bool) -> bool {
     state.calls.iter().any(|call| call.applied_count() == 1 && is_match(call))
-}
-
-fn has_overflowed(call: &Call) -> bool {
-    let mut responses = call.deliveries.iter().map(|delivery| &delivery.response);
-    call.write.is_increment()
-        && responses.any(|response| {
-            matches!(response, Response::ConditionFailed { kind: ErrorKind::AlreadyExists, .. })
-        })
-}
-
-/// Returns true if the sum of an increment without a time to live has a deadline.
-fn has_inherited_deadline(call: &Call) -> bool {
-    let Response::Executed(results) = &call.deliveries[0].response else { return false };
-    matches!(call.write.steps[0].kind, StepKind::Increment { has_ttl: false, .. })
-        && matches!(results[..], [StepResult::Incremented { deadline: Some(_), .. }])
 }

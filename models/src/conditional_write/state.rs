@@ -22,6 +22,8 @@ const FIRST_EPOCH: u64 = 1;
 pub struct State {
     /// The bounds, minus the events that have happened so far.
     pub(super) budget: Bounds,
+    /// Number of the remaining writes that may be increments.
+    pub(super) increments_left: u8,
     /// Clock of the leader, which stamps the commands.
     pub(super) clock: UnixMillis,
     pub(super) store: Arc<Store>,
@@ -75,11 +77,12 @@ pub enum Status {
 }
 
 impl State {
-    pub(super) fn new(bounds: Bounds) -> Self {
+    pub(super) fn new(bounds: Bounds, increments: u8) -> Self {
         let clients = usize::from(bounds.clients);
         let sessions_max = if bounds.evictions > 0 { clients } else { CLIENT_SESSIONS_MAX };
         Self {
             budget: bounds,
+            increments_left: increments,
             clock: UnixMillis(0),
             store: Arc::new(Store::new(FIRST_EPOCH, CLIENT_SESSIONS_MAX - sessions_max)),
             oracle: Arc::new(Oracle::new(FIRST_EPOCH, sessions_max)),

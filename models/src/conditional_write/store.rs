@@ -1,7 +1,6 @@
 //! The subject of the model: the engine's state machine, with the index of its last command.
 
 use std::hash::{Hash, Hasher};
-use std::sync::Arc;
 
 use plimsoll::check::spec::FullKey;
 use plimsoll::clock::UnixMillis;
@@ -52,8 +51,8 @@ impl Store {
         to_response(self.apply(now, &command))
     }
 
-    pub fn get(&self, (keyspace, key): &FullKey) -> Option<Arc<Record>> {
-        self.machine.record(KeyRef::new(keyspace, key), READ_CLOCK)
+    pub fn get(&self, (keyspace, key): &FullKey) -> Option<&Record> {
+        self.machine.get(KeyRef::new(keyspace, key), READ_CLOCK).map(AsRef::as_ref)
     }
 }
 
@@ -69,6 +68,9 @@ pub fn to_entry(key: Key, record: &Record) -> Entry {
 }
 
 fn to_response(result: CommandResult) -> Response {
+    if let Some((WriteResult::Put { version, deadline }, sum)) = result.sum() {
+        return Response::Executed(vec![StepResult::Incremented { sum, version, deadline }]);
+    }
     let to_step_result = |result| match result {
         WriteResult::Put { version, deadline } => StepResult::Put(version, deadline),
         WriteResult::Deleted(was_present) => StepResult::Deleted(was_present),
@@ -78,9 +80,6 @@ fn to_response(result: CommandResult) -> Response {
         CommandResult::Written(result) => return Response::Executed(vec![to_step_result(result)]),
         CommandResult::Transacted(results) => {
             return Response::Executed(results.into_iter().map(to_step_result).collect());
-        }
-        CommandResult::Incremented { sum, version, deadline } => {
-            return Response::Executed(vec![StepResult::Incremented { sum, version, deadline }]);
         }
         CommandResult::Refused(rejection) => rejection,
         other => unreachable!("a write does not return {other:?}"),

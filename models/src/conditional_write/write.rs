@@ -87,21 +87,22 @@ impl Write {
         matches!(self.steps[0].kind, StepKind::Increment { .. })
     }
 
-    /// Returns the write as an increment, or None if it is another kind of write.
+    /// Returns the write as the specification's increment, or None if it is another kind of write.
     pub fn increment(&self) -> Option<Increment> {
         let StepKind::Increment { by, has_ttl, keeps_deadline } = self.steps[0].kind else {
             return None;
         };
-        let ttl = Ttl::from_ms(has_ttl.into()).expect("a short TTL");
-        Some(Increment { by, ttl, keeps_deadline })
+        // Only an action can create the type. Set each field afterwards, so that a mistake in the
+        // engine's decoding does not reach the oracle.
+        let (_, mut increment) = self.to_action(0).increment().expect("the action is an increment");
+        increment.by = by;
+        increment.ttl = Ttl::from_ms(has_ttl.into()).expect("a short TTL");
+        increment.keeps_deadline = keeps_deadline;
+        Some(increment)
     }
 
     /// Returns the write as an action of the state machine. Each put stores `value`.
     pub fn to_action(&self, value: usize) -> Action {
-        if let Some(increment) = self.increment() {
-            let key = QualifiedKey::new(self.keyspace(), &KEYS[self.steps[0].key].1);
-            return Action::Increment { key, increment, make_room: self.makes_room };
-        }
         let to_write = |operation: Operation| {
             let key = QualifiedKey::new(self.keyspace(), operation.key());
             match operation {
@@ -121,7 +122,7 @@ impl Write {
         }
     }
 
-    /// Returns the operations of a write that is no increment. Each put stores `value`.
+    /// Returns the operations of the write. Each put stores `value`.
     pub fn operations(&self, value: usize) -> Vec<Operation> {
         let operation = |&Step { kind, key, condition }| {
             let key = KEYS[key].1.clone();
@@ -135,7 +136,12 @@ impl Write {
                     Operation::Delete { key, if_version: Some(version) }
                 }
                 (StepKind::Delete, _) => Operation::Delete { key, if_version: None },
-                (StepKind::Increment { .. }, _) => unreachable!("an increment has no operations"),
+                // The engine's commands carry an increment as a put with a reserved condition.
+                (StepKind::Increment { by, keeps_deadline, .. }, _) => {
+                    let options =
+                        PutOptions { ttl, condition: Increment::condition(keeps_deadline) };
+                    Operation::Put { key, value: by.into(), options }
+                }
                 (StepKind::Check, _) => Operation::Check { key, condition },
             }
         };

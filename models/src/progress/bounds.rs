@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::cluster::{self, VOTERS};
+use crate::cluster::{self, Setup, VOTERS};
 use crate::group::{format_bounds, parse_bounds};
 
 const NAMES: &str = "messages, leader, timeouts, puts, forwards, reads, crashes, slow-syncs, \
@@ -46,8 +46,8 @@ impl Bounds {
         promotions: 0,
     };
 
-    pub(super) const fn of_cluster(self) -> cluster::Bounds {
-        cluster::Bounds {
+    pub(super) const fn setup(self) -> Setup {
+        let bounds = cluster::Bounds {
             messages: self.messages,
             leader: self.leader,
             timeouts: self.timeouts,
@@ -57,10 +57,13 @@ impl Bounds {
             crashes: self.crashes,
             slow_syncs: self.slow_syncs,
             snapshots: self.snapshots,
+            ..cluster::Bounds::NO_EVENTS
+        };
+        Setup {
+            bounds,
             joins: self.joins,
             promotions_after_join: self.promotions,
-            priorities: self.priorities,
-            ..cluster::Bounds::NO_EVENTS
+            has_priorities: self.priorities > 0,
         }
     }
 
@@ -89,7 +92,7 @@ impl FromStr for Bounds {
     fn from_str(text: &str) -> Result<Self, String> {
         let mut bounds = Self::NO_EVENTS;
         parse_bounds(text, NAMES, &mut bounds, Self::field)?;
-        bounds.of_cluster().validate()?;
+        bounds.setup().bounds.validate()?;
         let problem = match bounds {
             Self { priorities: 2.., .. } => "priorities: use 0 or 1",
             Self { joins: VOTERS.., .. } => {

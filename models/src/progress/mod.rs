@@ -93,7 +93,7 @@ impl ProgressModel {
             state.cluster.members.iter().all(|member| member.status.applied > 0)
         });
         require(promotions > 0, "a new node learns that it is a voter", |model, state| {
-            let founder_count = model.bounds.of_cluster().founder_count();
+            let founder_count = model.bounds.setup().founder_count();
             let mut new_nodes = state.cluster.members.iter().skip(founder_count.into());
             new_nodes.any(|member| member.status.voters.contains(&member.status.id))
         });
@@ -152,7 +152,7 @@ impl ModelGroup for ProgressModel {
 
     fn for_search(bug: Option<EngineBug>, bounds: Bounds) -> Self {
         let only_invariant = bug.map(|bug| Self::mutant_test(bug).violates);
-        let cluster = MembershipModel::new(bounds.of_cluster(), bug, only_invariant);
+        let cluster = MembershipModel::new(bounds.setup(), bug, only_invariant);
         Self { healing: Arc::new(cluster.healing()), cluster, bounds }
     }
 

@@ -1,132 +1,151 @@
 //! Writes the steps of Raft in one run as lines of JSON, for the replay in `models/proof`.
 //!
-//! Each line is an object with the acting `node`, the `kind` of its action, and the fields of that
-//! action under their names in `plimsoll::raft::steps`. An entry is the pair of its index and term.
+//! Each line is an object with the acting `node`, the `kind` of its event, and the fields of that
+//! event under their names in `plimsoll::raft::steps`. An entry is the pair of its index and term.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
 use plimsoll::raft::RaftId;
-use plimsoll::raft::steps::{Action, Content, EntryId, Message, Saved, Step};
-use serde_json::{Value as Json, json};
+use plimsoll::raft::steps::{Action, Content, EntryId, Event, Message, Saved};
 
-pub(super) fn write(steps: &[Step], path: &Path) -> io::Result<()> {
+use super::quote::{json_object, json_string};
+
+type Fields = Vec<(&'static str, String)>;
+
+pub(super) fn write(events: &[Event], path: &Path) -> io::Result<()> {
     let mut file = BufWriter::new(File::create(path)?);
-    for step in steps {
-        let mut object = action_json(&step.action);
-        object["node"] = json!(step.node.0);
-        writeln!(file, "{object}")?;
+    for event in events {
+        writeln!(file, "{}", json_of(event))?;
     }
     file.flush()
 }
 
-fn action_json(action: &Action) -> Json {
+fn json_of(event: &Event) -> String {
+    let (node, (kind, fields)) = match event {
+        Event::Step(step) => (step.node, action_fields(&step.action)),
+        Event::Sent(message) => (message.from, ("Sent", message_fields(message))),
+        Event::Received(message) => (message.to, ("Received", message_fields(message))),
+        _ => unreachable!("each kind of event is exported"),
+    };
+    json_object(&[vec![("node", id(node)), ("kind", json_string(kind))], fields].concat())
+}
+
+fn action_fields(action: &Action) -> (&'static str, Fields) {
     match action {
         Action::Start { recovered, voters } => {
-            let mut object = saved_json("Start", recovered);
-            object["voters"] = ids(voters);
-            object
+            let voters = ("voters", list(voters.iter().copied().map(id)));
+            ("Start", [saved_fields(recovered), vec![voters]].concat())
         }
-        Action::Write(saved) => saved_json("Write", saved),
-        Action::Sync => json!({"kind": "Sync"}),
-        Action::EnterTerm { term } => json!({"kind": "EnterTerm", "term": term}),
-        Action::Campaign { term } => json!({"kind": "Campaign", "term": term}),
+        Action::Write(saved) => ("Write", saved_fields(saved)),
+        Action::Sync => ("Sync", vec![]),
+        Action::EnterTerm { term } => ("EnterTerm", vec![number("term", *term)]),
+        Action::Campaign { term } => ("Campaign", vec![number("term", *term)]),
         Action::RequestVote { to, term, last } => {
-            json!({"kind": "RequestVote", "to": to.0, "term": term, "last": entry(*last)})
+            ("RequestVote", vec![("to", id(*to)), number("term", *term), ("last", entry(*last))])
         }
         Action::Vote { candidate, last } => {
-            json!({"kind": "Vote", "candidate": candidate.map(|id| id.0), "last": last.map(entry)})
+            let candidate = ("candidate", or_null(candidate.map(id)));
+            ("Vote", vec![candidate, ("last", or_null(last.map(entry)))])
         }
-        Action::GrantVote { to, term } => json!({"kind": "GrantVote", "to": to.0, "term": term}),
-        Action::ReceiveVote { from } => json!({"kind": "ReceiveVote", "from": from.0}),
-        Action::Lead => json!({"kind": "Lead"}),
-        Action::StepDown => json!({"kind": "StepDown"}),
+        Action::GrantVote { to, term } => {
+            ("GrantVote", vec![("to", id(*to)), number("term", *term)])
+        }
+        Action::ReceiveVote { from } => ("ReceiveVote", vec![("from", id(*from))]),
+        Action::Lead => ("Lead", vec![]),
+        Action::StepDown => ("StepDown", vec![]),
         Action::Append { previous, last } => {
-            json!({"kind": "Append", "previous": entry(*previous), "last": entry(*last)})
+            ("Append", vec![("previous", entry(*previous)), ("last", entry(*last))])
         }
-        Action::SendEntries { term, previous, entries, commit, .. } => json!({
-            "kind": "SendEntries",
-            "term": term,
-            "commit": commit,
-            "previous": entry(*previous),
-            "entries": entry_list(entries),
-        }),
-        Action::Accept { last, .. } => json!({"kind": "Accept", "last": entry(*last)}),
-        Action::Restore { snapshot } => json!({"kind": "Restore", "snapshot": entry(*snapshot)}),
+        Action::SendEntries { term, previous, entries, commit, .. } => {
+            let mut fields = vec![number("term", *term), number("commit", *commit)];
+            fields.extend([("previous", entry(*previous)), ("entries", entry_list(entries))]);
+            ("SendEntries", fields)
+        }
+        Action::Accept { last, .. } => ("Accept", vec![("last", entry(*last))]),
+        Action::Restore { snapshot } => ("Restore", vec![("snapshot", entry(*snapshot))]),
         Action::Acknowledge { term, index, .. } => {
-            json!({"kind": "Acknowledge", "term": term, "index": index})
+            ("Acknowledge", vec![number("term", *term), number("index", *index)])
         }
         Action::ReceiveAcknowledgement { from, index } => {
-            json!({"kind": "ReceiveAcknowledgement", "from": from.0, "index": index})
+            ("ReceiveAcknowledgement", vec![("from", id(*from)), number("index", *index)])
         }
-        Action::Send { term, kind, .. } => json!({"kind": "Send", "term": term, "message": kind}),
-        Action::Sent(message) => message_json("Sent", message),
-        Action::Received(message) => message_json("Received", message),
-        Action::Commit { index } => json!({"kind": "Commit", "index": index}),
+        Action::Send { term, kind, .. } => {
+            ("Send", vec![number("term", *term), ("message", json_string(kind))])
+        }
+        Action::Commit { index } => ("Commit", vec![number("index", *index)]),
         Action::Apply { entry: applied, changes } => {
-            json!({"kind": "Apply", "entry": entry(*applied), "is_change": changes.is_some()})
+            let is_change = ("is_change", changes.is_some().to_string());
+            ("Apply", vec![("entry", entry(*applied)), is_change])
         }
-        Action::Install { index } => json!({"kind": "Install", "index": index}),
+        Action::Install { index } => ("Install", vec![number("index", *index)]),
         Action::Configure(configuration) => {
-            json!({"kind": "Configure", "voters": ids(&configuration.voters)})
+            ("Configure", vec![("voters", list(configuration.voters.iter().copied().map(id)))])
         }
-        Action::StartRead { request } => json!({"kind": "StartRead", "request": request.0}),
+        Action::StartRead { request } => ("StartRead", vec![number("request", request.0)]),
         Action::AnswerRead { request, index } => {
-            json!({"kind": "AnswerRead", "request": request.0, "index": index})
+            ("AnswerRead", vec![number("request", request.0), number("index", *index)])
         }
-        Action::Fail { request } => json!({"kind": "Fail", "request": request.0}),
+        Action::Fail { request } => ("Fail", vec![number("request", request.0)]),
     }
 }
 
-fn saved_json(kind: &str, saved: &Saved) -> Json {
-    json!({
-        "kind": kind,
-        "term": saved.term,
-        "vote": saved.vote.map(|id| id.0),
-        "commit": saved.commit,
-        "snapshot": saved.snapshot.map(entry),
-        "entries": entry_list(&saved.entries),
-    })
+fn saved_fields(saved: &Saved) -> Fields {
+    vec![
+        number("term", saved.term),
+        ("vote", or_null(saved.vote.map(id))),
+        number("commit", saved.commit),
+        ("snapshot", or_null(saved.snapshot.map(entry))),
+        ("entries", entry_list(&saved.entries)),
+    ]
 }
 
-fn message_json(kind: &str, message: &Message) -> Json {
-    let mut object = match message.content {
-        Content::Entries { previous, last, commit } => json!({
-            "content": "Entries",
-            "previous": entry(previous),
-            "last": entry(last),
-            "commit": commit,
-        }),
-        Content::Snapshot { last } => json!({"content": "Snapshot", "last": entry(last)}),
+fn message_fields(message: &Message) -> Fields {
+    let (content, content_fields) = match message.content {
+        Content::Entries { previous, last, commit } => {
+            let ends = [("previous", entry(previous)), ("last", entry(last))];
+            ("Entries", [&ends[..], &[number("commit", commit)]].concat())
+        }
+        Content::Snapshot { last } => ("Snapshot", vec![("last", entry(last))]),
         Content::Heartbeat { commit, context } => {
-            json!({"content": "Heartbeat", "commit": commit, "context": context})
+            let context = or_null(context.map(|context| context.to_string()));
+            ("Heartbeat", vec![number("commit", commit), ("context", context)])
         }
-        Content::Confirmation { context } => json!({"content": "Confirmation", "context": context}),
-        Content::ReadRequest { context } => json!({"content": "ReadRequest", "context": context}),
+        Content::Confirmation { context } => ("Confirmation", vec![number("context", context)]),
+        Content::ReadRequest { context } => ("ReadRequest", vec![number("context", context)]),
         Content::ReadIndex { context, index } => {
-            json!({"content": "ReadIndex", "context": context, "index": index})
+            ("ReadIndex", vec![number("context", context), number("index", index)])
         }
-        Content::Committed { entry: committed } => {
-            json!({"content": "Committed", "entry": entry(committed)})
-        }
+        Content::Committed { entry: committed } => ("Committed", vec![("entry", entry(committed))]),
+        _ => unreachable!("each kind of content is exported"),
     };
-    object["kind"] = json!(kind);
-    object["from"] = json!(message.from.0);
-    object["to"] = json!(message.to.0);
-    object["term"] = json!(message.term);
-    object
+    let mut fields = vec![("from", id(message.from)), ("to", id(message.to))];
+    fields.extend([number("term", message.term), ("content", json_string(content))]);
+    fields.extend(content_fields);
+    fields
 }
 
-fn ids(nodes: &BTreeSet<RaftId>) -> Json {
-    nodes.iter().map(|id| id.0).collect()
+fn number(key: &'static str, number: u64) -> (&'static str, String) {
+    (key, number.to_string())
 }
 
-fn entry(entry: EntryId) -> Json {
-    json!([entry.index, entry.term])
+fn id(node: RaftId) -> String {
+    node.0.to_string()
 }
 
-fn entry_list(entries: &[EntryId]) -> Json {
-    entries.iter().copied().map(entry).collect()
+fn entry(entry: EntryId) -> String {
+    format!("[{},{}]", entry.index, entry.term)
+}
+
+fn entry_list(entries: &[EntryId]) -> String {
+    list(entries.iter().copied().map(entry))
+}
+
+fn list(values: impl Iterator<Item = String>) -> String {
+    format!("[{}]", values.collect::<Vec<_>>().join(","))
+}
+
+fn or_null(value: Option<String>) -> String {
+    value.unwrap_or_else(|| "null".to_owned())
 }

@@ -6,11 +6,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use plimsoll::explain::{self, Page};
-use plimsoll::quote::shell_path;
-use serde_json::{Value as Json, json};
 
 use super::options::{Options, VERSION};
 use super::own_bug::SimulatorKind;
+use super::quote::{json_object, json_string, shell_path};
 use crate::promises::Violation;
 use crate::report::text::counted;
 use crate::shrink::Budget;
@@ -105,17 +104,22 @@ impl Drawing {
         let path = options.page.clone().unwrap_or_else(|| in_folder("html"));
         let page = save(path, &explain::to_html(std::slice::from_ref(&self.page)));
         footer.extend(page.iter().map(|path| format!("page: {}", shell_path(path))));
-        let json_path = |path: &Option<PathBuf>| json!(path.as_deref().map(Path::to_string_lossy));
+        let json_path = |path: Option<&Path>| {
+            path.map_or("null".to_owned(), |it| json_string(&it.to_string_lossy()))
+        };
         match &self.violation {
-            None if options.json => println!("{}", json!({"page": json_path(&page)})),
+            None if options.json => {
+                println!("{}", json_object(&[("page", json_path(page.as_deref()))]))
+            }
             None => footer.iter().for_each(|line| println!("{line}")),
             Some(violation) if options.json => {
-                let mut object = self.to_json(violation);
-                object["page"] = json_path(&page);
-                object["full_schedule"] = json_path(&original);
-                object["schedule"] = json_path(&file);
-                object["reproduce"] = json!(reproduce);
-                println!("{object}");
+                let mut fields = self.json_fields(violation);
+                fields.extend(
+                    [("page", &page), ("full_schedule", &original), ("schedule", &file)]
+                        .map(|(key, path)| (key, json_path(path.as_deref()))),
+                );
+                fields.push(("reproduce", json_string(&reproduce)));
+                println!("{}", json_object(&fields));
             }
             Some(_) => {
                 // A seed reproduces the run only at this commit, but its schedule survives changes.
@@ -131,18 +135,18 @@ impl Drawing {
     }
 
     /// Describes the run as it was found. Scripts read the keys, so they must not change.
-    fn to_json(&self, violation: &Violation) -> Json {
+    fn json_fields(&self, violation: &Violation) -> Vec<(&'static str, String)> {
         let (shrunk_faults, is_minimal) = self.shrunk.unwrap_or((self.faults, false));
-        json!({
-            "failed": self.name,
-            "step": self.step,
-            "promise": violation.name,
-            "sentence": violation.sentence,
-            "details": violation.details,
-            "faults": self.faults,
-            "shrunk_faults": shrunk_faults,
-            "minimal": is_minimal,
-        })
+        vec![
+            ("failed", json_string(&self.name)),
+            ("step", self.step.to_string()),
+            ("promise", json_string(violation.name)),
+            ("sentence", json_string(violation.sentence)),
+            ("details", json_string(&violation.details)),
+            ("faults", self.faults.to_string()),
+            ("shrunk_faults", shrunk_faults.to_string()),
+            ("minimal", is_minimal.to_string()),
+        ]
     }
 }
 

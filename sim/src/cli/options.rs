@@ -5,9 +5,8 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
-use plimsoll::quote::shell_path;
-
 use super::own_bug::{self, SimulatorKind};
+use super::quote::shell_path;
 use crate::names::parse_node;
 use crate::runner::RunOptions;
 use crate::trace::Filter;
@@ -177,8 +176,17 @@ fn parse_part(text: &str) -> Result<(usize, usize), String> {
 
 /// Parses a duration such as `90s`, `10m` or `2h`.
 fn parse_duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text)
-        .map_err(|_| format!("{text:?} is not a duration, such as 90s, 10m or 2h"))
+    let error = || format!("{text:?} is not a duration, such as 90s, 10m or 2h");
+    let unit_position = text.len().saturating_sub(1);
+    let (number, unit) = text.split_at_checked(unit_position).ok_or_else(error)?;
+    let unit_seconds = match unit {
+        "s" => 1,
+        "m" => 60,
+        "h" => 3_600,
+        _ => return Err(error()),
+    };
+    let number: u64 = number.parse().map_err(|_| error())?;
+    Ok(Duration::from_secs(number.saturating_mul(unit_seconds)))
 }
 
 #[cfg(test)]
@@ -197,7 +205,7 @@ mod tests {
     fn durations_have_a_unit() {
         assert_eq!(parse_duration("90s"), Ok(Duration::from_secs(90)));
         assert_eq!(parse_duration("10m"), Ok(Duration::from_secs(600)));
-        for bad in ["", "m", "10", "1x", "-1s"] {
+        for bad in ["", "m", "10", "1d", "-1s"] {
             assert!(parse_duration(bad).is_err(), "{bad:?}");
         }
     }

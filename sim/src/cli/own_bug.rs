@@ -14,9 +14,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use plimsoll::explain::Suite;
-use plimsoll::quote::shell_path;
-use serde_json::json;
 
+use super::quote::{json_object, json_string, shell_word};
 pub(super) use rebuild::{EXIT_CANNOT_START, argument};
 use rebuild::{OwnBug, PATH_VARIABLE, Program, cargo_with_bugs};
 
@@ -145,17 +144,20 @@ impl Verdict {
     }
 
     fn to_json(self, simulator: SimulatorKind, bug: &OwnBug) -> String {
+        let (invariant, seeds_tried) = match self.first_violation {
+            Some(catch) => (json_string(catch.invariant), catch.runs),
+            None => ("null".to_owned(), self.runs),
+        };
         let steps = self.next_steps(simulator, bug);
-        let object = json!({
-            "bug": bug.path.to_string_lossy(),
-            "caught": self.first_violation.is_some(),
-            // The JSON format calls an invariant a "promise".
-            "promise": self.first_violation.map(|catch| catch.invariant),
-            "seeds": self.first_violation.map_or(self.runs, |catch| catch.runs),
-            "answer": self.summary(bug),
-            "try": Vec::from_iter(steps.iter().map(|(_, command)| command)),
-        });
-        object.to_string()
+        let commands: Vec<_> = steps.iter().map(|(_, command)| json_string(command)).collect();
+        json_object(&[
+            ("bug", json_string(&bug.path.to_string_lossy())),
+            ("caught", self.first_violation.is_some().to_string()),
+            ("promise", invariant), // The JSON format calls an invariant a "promise".
+            ("seeds", seeds_tried.to_string()),
+            ("answer", json_string(&self.summary(bug))),
+            ("try", format!("[{}]", commands.join(","))),
+        ])
     }
 
     fn summary(self, bug: &OwnBug) -> String {
@@ -212,7 +214,7 @@ impl Verdict {
         }
 
         // Suggest the ordinary tests. Skip the `mutant` tests, which need other bugs.
-        let path = shell_path(&bug.absolute_path);
+        let path = shell_word(&bug.absolute_path.to_string_lossy());
         let tests = "cargo test -p plimsoll -- --skip mutant";
         steps.push(("try the tests", format!("{PATH_VARIABLE}={path} {tests}")));
         steps

@@ -29,20 +29,17 @@ use crate::runner::{self, REPEATABLE, RunOptions};
 use crate::shrink::Case as _;
 use crate::shrink::production::shrink;
 
-/// Names of the deliberate bugs in the replacement of unreachable voters that the scenario `nodes`
-/// must find.
+/// Names of the deliberate bugs in the replacement of unreachable voters that this simulator must
+/// find.
 ///
 /// The unit tests in `src/network/node/membership` find the other deliberate bugs in that code.
 const MEMBERSHIP_BUGS: &[&str] = &[
+    "failure domains are ignored",
     "ineligible node becomes a voter",
+    "unreachable voter is removed",
     "voter is demoted without a replacement",
     "voters are swapped without a benefit",
 ];
-/// Those that `rollouts` must find. Few runs of `nodes` have a choice between two zones, or keep an
-/// unreachable voter until the failure timeout.
-#[cfg(deliberate_bugs)]
-const MEMBERSHIP_BUGS_OF_ROLLOUTS: &[&str] =
-    &["failure domains are ignored", "unreachable voter is removed"];
 /// Number of seeds from which every kind of fault must occur, even without `--coverage`.
 const SEEDS_TO_COVER_ALL_FAULTS: u64 = 40;
 /// Number of seeds from which some leader must demote a voter, even without `--coverage`.
@@ -83,7 +80,7 @@ fn bugs_of(scenario: Scenario) -> Vec<&'static str> {
         Scenario::Nodes => [mutant::NODE, mutant::REPLICAS, MEMBERSHIP_BUGS].concat(),
         Scenario::Programs => mutant::PROGRAMS.to_vec(),
         Scenario::Links => mutant::LINKS.to_vec(),
-        Scenario::Rollouts => [mutant::ROLLOUTS, MEMBERSHIP_BUGS_OF_ROLLOUTS].concat(),
+        Scenario::Rollouts => mutant::ROLLOUTS.to_vec(),
     };
     #[cfg(not(deliberate_bugs))]
     {

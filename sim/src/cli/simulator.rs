@@ -58,8 +58,7 @@ pub(super) fn parse_arguments<S: Simulator + clap::Parser>(
 /// Reads a file, and returns what it means and its text.
 pub(super) fn parse_file<T: FromStr<Err = String>>(path: &Path) -> Result<(T, String), String> {
     let file_name = path.display();
-    let bytes = std::fs::read(path).map_err(|error| format!("{file_name}: {error}"))?;
-    let text = plimsoll::text::decode(&bytes).map_err(|error| format!("{file_name}: {error}"))?;
+    let text = std::fs::read_to_string(path).map_err(|error| format!("{file_name}: {error}"))?;
     Ok((text.parse().map_err(|error| format!("{file_name}: {error}"))?, text))
 }
 

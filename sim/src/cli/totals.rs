@@ -5,9 +5,8 @@
 
 use std::time::Duration;
 
-use serde_json::{Value as Json, json};
-
 use super::own_bug::{Catch, SimulatorKind};
+use super::quote::json_object;
 use crate::promises::Violation;
 use crate::world::Summary;
 
@@ -94,18 +93,16 @@ impl Totals {
         let ratio = self.simulated_time.as_secs_f64() / self.real_time.as_secs_f64().max(1e-9);
         let (simulated, wall) = (self.simulated_time.as_secs(), elapsed.as_secs_f64());
         let mut fields = vec![
-            ("seeds", json!(self.runs)),
-            ("failed", json!(self.failed_runs)),
-            ("weak", json!(self.weak_runs)),
+            ("seeds", self.runs.to_string()),
+            ("failed", self.failed_runs.to_string()),
+            ("weak", self.weak_runs.to_string()),
         ];
-        fields.extend(self.steps.map(|steps| ("steps", json!(steps))));
-        fields.extend([("ops", json!(self.operations)), ("faults", json!(self.faults))]);
+        fields.extend(self.steps.map(|steps| ("steps", steps.to_string())));
+        fields.extend([("ops", self.operations.to_string()), ("faults", self.faults.to_string())]);
         if as_json {
-            let mut object = Json::from_iter(fields);
-            object["simulated_s"] = json!(simulated);
-            object["wall_s"] = json!((wall * 10.0).round() / 10.0);
-            object["ratio"] = json!(ratio.round() as u64);
-            return object.to_string();
+            fields.push(("simulated_s", simulated.to_string()));
+            fields.extend([("wall_s", format!("{wall:.1}")), ("ratio", format!("{ratio:.0}"))]);
+            return json_object(&fields);
         }
         let counts: String = fields.iter().map(|(key, value)| format!("{key}={value} ")).collect();
         format!("{counts}simulated={simulated}s wall={wall:.1}s ratio={ratio:.0}x")

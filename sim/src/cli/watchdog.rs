@@ -4,9 +4,8 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-use serde_json::Value as Json;
-
 use super::options::Options;
+use super::quote::{json_object, json_string};
 use crate::heap::{ALARM, RUN_BYTES_MAX};
 use crate::promises::RUN_ENDS;
 
@@ -58,7 +57,7 @@ fn report(name: &str, details: &str, command: &str, as_json: bool) {
             ("details", details),
             ("reproduce", command),
         ];
-        return println!("{}", Json::from_iter(fields));
+        return println!("{}", json_object(&fields.map(|(key, text)| (key, json_string(text)))));
     }
     println!("\nFAILED: {name}\nviolated invariant \"{promise}\": {sentence}\n{details}");
     println!(

@@ -7,13 +7,13 @@ use std::time::Instant;
 
 use clap::Parser;
 use plimsoll::explain::Page;
-use serde_json::json;
 
 use super::exported_steps;
 use super::failure::{Drawing, within_budget};
 use super::known_bugs::{self, InvisibleBug};
 use super::options::Options;
 use super::own_bug::{SimulatorKind, Verdict};
+use super::quote::{json_object, json_string};
 use super::simulator::{
     Simulator, judge, parse_arguments, parse_file, run_jobs, search_for_bugs, start, summarize,
 };
@@ -173,10 +173,11 @@ impl Simulator for Args {
     }
 
     fn print_run(&self, name: &str, report: &Report) {
-        let hash = format!("{:016x}", report.hash);
-        let steps = report.steps;
+        let (hash, steps) = (format!("{:016x}", report.hash), report.steps.to_string());
         if self.print_hashes && self.options.json {
-            println!("{}", json!({"run": name, "hash": hash, "steps": steps}));
+            let fields =
+                [("run", json_string(name)), ("hash", json_string(&hash)), ("steps", steps)];
+            println!("{}", json_object(&fields));
         } else if self.print_hashes {
             println!("{name}: hash {hash} after {steps} steps");
         }
@@ -228,7 +229,7 @@ impl Args {
     fn export_steps(&self, path: &Path) -> Result<ExitCode, String> {
         let job = self.jobs(self.scenarios()?).next().expect("--steps requires a seed");
         let bug = self.options.mutant.as_deref();
-        let (result, events) = runner::with_world(&job, bug, World::run_for_raft_steps);
+        let (result, events) = runner::with_world(&job, bug, World::run_for_raft_events);
         exported_steps::write(&events, path)
             .map_err(|error| format!("{}: {error}", path.display()))?;
 
@@ -280,7 +281,7 @@ impl Args {
         }
         match early_end {
             Some(text) if self.options.json => {
-                println!("{}", json!({"ended": text}))
+                println!("{}", json_object(&[("ended", json_string(&text))]))
             }
             Some(text) => println!("{text}"),
             None => {}

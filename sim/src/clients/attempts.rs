@@ -396,7 +396,7 @@ impl Clients {
         context: &mut Context<'_>,
     ) {
         // The table has no cells for increments.
-        if !matches!(operation.write_action, Some(Action::Increment { .. })) {
+        if operation.write_action.as_ref().is_none_or(|it| it.increment().is_none()) {
             count_for_test_coverage(operation, &result, context.coverage);
         }
         self.succeeded_or_failed_count += 1;
@@ -473,10 +473,10 @@ impl Clients {
             }
             // A put whose condition has failed reports the key's current version.
             CallResult::Failed(rejection) => {
-                if let Some(key) = key_of_get_or_put(&call.request)
+                if let history::Request::Put(put) = &call.request
                     && let Some(current_version) = rejection.current
                 {
-                    remember_version(key, current_version);
+                    remember_version(&put.key, current_version);
                 }
             }
             _ => {}
@@ -514,12 +514,11 @@ fn random_final_member(rng: &mut Rng, context: &Context<'_>) -> u8 {
     rng.pick(&context.nodes.wanted())
 }
 
-/// Returns the key of a `Get`, `Entry`, `Put` or `Increment` request, or None for any other request.
+/// Returns the key of a `Get`, `Entry` or `Put` request, or None for any other request.
 fn key_of_get_or_put(request: &history::Request) -> Option<&Key> {
     match request {
         history::Request::Get(key) | history::Request::Entry(key) => Some(key),
         history::Request::Put(put) => Some(&put.key),
-        history::Request::Increment(request) => Some(&request.key),
         _ => None,
     }
 }

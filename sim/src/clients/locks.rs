@@ -241,8 +241,8 @@ impl LockClients {
             (Call::Lock(request), Some(attempt), result) => {
                 let (machine, key) =
                     (context.machine(client.node), KeyRef::new(&self.keyspace, &self.key));
-                let record = machine.and_then(|it| it.record(key, it.log_time()));
-                let answer = attempt.decode(request, result, record.as_deref());
+                let record = machine.and_then(|it| it.get(key, it.log_time()));
+                let answer = attempt.decode(request, result, record.map(AsRef::as_ref));
                 if let Some(stamp) = attempt.write.as_ref().and_then(|write| write.session)
                     && answer != Answer::Unknown
                 {

@@ -223,18 +223,11 @@ impl OperationGenerator<'_> {
         rng: &mut Rng,
     ) -> GeneratedOperation {
         let ttl = self.random_ttl(rng);
-        let value = self.random_value_containing(self.unique_write_id(), rng);
-        let condition = self.build_condition(key_id, condition_kind);
+        let mut value = self.random_value_containing(self.unique_write_id(), rng);
+        let mut condition = self.build_condition(key_id, condition_kind);
         if self.plan.has_increments() && condition == Condition::None && percent_chance(rng, 30) {
-            let by = rng.pick(&[1, -1, self.unique_write_id(), i64::MAX, i64::MIN]);
-            let increment = Increment { by, ttl, keeps_deadline: percent_chance(rng, 70) };
-            let key = self.keys.key_with_keyspace(key_id).clone();
-            return GeneratedOperation {
-                coverage_category: categorize_set_or_put(condition_kind, ttl),
-                keyspace_index: key_id.keyspace,
-                request: Request::increment(self.keys.key(key_id).clone(), increment),
-                write_action: Some(Action::Increment { key, increment, make_room: false }),
-            };
+            value = rng.pick(&[1, -1, self.unique_write_id(), i64::MAX, i64::MIN]).into();
+            condition = Increment::condition(percent_chance(rng, 70));
         }
 
         // We need the put in two forms. The first is the write that the cluster executes.

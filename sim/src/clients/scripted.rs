@@ -21,7 +21,7 @@ use super::recording::{ClientHistory, Purpose};
 use super::state_machine_of;
 use super::watch::Watch;
 use crate::promises::{LINEARIZABLE, Violation};
-use crate::world::script::{Operation, Script, ScriptedChange, SessionWrite};
+use crate::world::script::{Operation, Script, SessionWrite};
 use crate::world::{Context, Summary, Workload, host_of};
 
 /// Client of all requests without a session.
@@ -120,22 +120,13 @@ impl ScriptedClient {
     }
 
     /// Sends a write of a session. Its first arrival begins the call, and later ones repeat it.
-    fn write(&mut self, node: u8, write: SessionWrite, context: &mut Context<'_>) {
+    fn write(&mut self, node: u8, mut write: SessionWrite, context: &mut Context<'_>) {
         let unknown_session = SessionId { epoch: 0, index: write.client.into() };
         let session = *self.sessions.get(&write.client).unwrap_or(&unknown_session);
         let stamp = SessionStamp { session, seq: write.seq, min_retry_seq: write.low };
+        write.steps.iter_mut().for_each(|step| set_real_epoch(step, &self.epochs));
         let first_arrival = self.writes.entry((session, write.seq)).or_insert_with(|| {
-            let (action, recorded) = match write.change {
-                ScriptedChange::Steps(mut steps) => {
-                    steps.iter_mut().for_each(|step| set_real_epoch(step, &self.epochs));
-                    to_action_and_request(&write.keyspace, steps)
-                }
-                ScriptedChange::Increment(key, increment) => {
-                    let counter = QualifiedKey::new(&write.keyspace, &key);
-                    let action = Action::Increment { key: counter, increment, make_room: false };
-                    (action, history::Request::increment(key, increment))
-                }
-            };
+            let (action, recorded) = to_action_and_request(&write.keyspace, write.steps);
             let history_index =
                 self.history.begin_call(write.client, node, &write.keyspace, recorded);
             self.history.record_session_stamp(history_index, stamp);

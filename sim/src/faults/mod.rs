@@ -1,6 +1,6 @@
 //! Kinds of faults, their parameters, and how often each kind occurs.
 //!
-//! A fault has a text form, such as `pause node=n2 for_ms=900`, so that a recorded schedule can be
+//! A fault has a text form, such as `pause node=2 for_ms=900`, so that a recorded schedule can be
 //! read, shortened and replayed. [`crate::world`] injects the faults. It also decides at that
 //! moment whether a fault may occur: for example, single disk faults always leave a majority of
 //! intact disks.
@@ -8,12 +8,14 @@
 pub(crate) mod links;
 mod parameters;
 pub(crate) mod random;
+mod special;
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::names::{NodeName, parse_node};
 use crate::rng::Rng;
+pub(crate) use special::Special;
 
 /// Probability that a simulation enables a given kind of fault, in parts per million.
 const KIND_ENABLED_PER_MILLION: u32 = 650_000;
@@ -104,25 +106,13 @@ fault_kinds! {
     /// A majority of the nodes lose their disks. An operator then starts a new cluster from the
     /// data of one surviving node.
     LostMajority = "lost-majority",
-    /// All nodes sleep for a while. `amount` is the number of their clocks that stand still: none, the
-    /// monotonic one, or also the wall clock, as in a paused virtual machine.
-    Sleep = "sleep",
-    /// The first wrong wall clock, counted from `node`, is set right.
-    SetClockRight = "set-clock-right",
-    /// No further fault begins, but `node` and the nodes after it are cut off, so that a bare majority
-    /// remains. The fault ends when that majority commits a write.
-    BareMajority = "bare-majority",
-    /// A node is paused and cut off for a while. When it continues, its last messages arrive once more.
-    Echo = "echo",
-    /// For a while, a node finishes no snapshot of its own, as with a large state. Its log is as fast as before.
-    SlowSave = "slow-save",
 }
 
 impl FaultKind {
     /// Returns true if the fault takes a node as a parameter, as in `pause node=n2`.
     const fn has_node_parameter(self) -> bool {
         let hits_message = matches!(self, Self::Drop | Self::Duplicate | Self::Reorder);
-        let hits_all_nodes = matches!(self, Self::CrashAll | Self::Sleep);
+        let hits_all_nodes = matches!(self, Self::CrashAll);
         // A disk operation already belongs to one node.
         let hits_disk_operation = matches!(self, Self::SyncError | Self::CrashInWrite);
         !(hits_message || hits_all_nodes || hits_disk_operation || self.has_links())
@@ -202,14 +192,15 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Write the kind of fault and its nonzero parameters, as in `pause node=n2 for_ms=900`.
         let Self { kind, node, set, for_ms, amount } = *self;
-        f.write_str(kind.as_str())?;
+        let special = Special::of(*self);
+        f.write_str(special.map_or(kind.as_str(), Special::as_str))?;
 
         // Node 0 is a real node, so write even a 0 if this kind of fault targets a node.
-        if node != 0 || kind.has_node_parameter() {
+        if node != 0 || (kind.has_node_parameter() && special != Some(Special::Sleep)) {
             write!(f, " node={}", NodeName(node))?;
         }
         // Hex suits a bitmask, such as the set of links that a partition cuts.
-        if set != 0 {
+        if set != 0 && special.is_none() {
             write!(f, " set={set:x}")?;
         }
         if for_ms != 0 {
@@ -229,7 +220,10 @@ impl FromStr for Fault {
     fn from_str(text: &str) -> Result<Self, String> {
         let mut words = text.split_whitespace();
         let kind = words.next().ok_or("the kind of fault is missing")?;
-        let mut fault = Self::new(kind.parse()?);
+        let mut fault = match Special::ALL.into_iter().find(|it| it.as_str() == kind) {
+            Some(special) => special.fault(),
+            None => Self::new(kind.parse()?),
+        };
 
         // The remaining words are parameters, such as `node=n2` or `for_ms=900`.
         for parameter in words {
@@ -277,19 +271,6 @@ pub(crate) enum Aim {
     Echoes,
     /// A node's own snapshot takes so long that one from the leader overtakes it.
     SlowSaves,
-}
-
-impl Aim {
-    /// Returns the kinds of faults that a scenario with this aim injects without a rate.
-    pub(crate) const fn kinds(self) -> &'static [FaultKind] {
-        match self {
-            Self::None | Self::LongOutages | Self::SegmentChanges => &[],
-            Self::Sleeps => &[FaultKind::Sleep, FaultKind::SetClockRight],
-            Self::BareMajorities => &[FaultKind::BareMajority],
-            Self::Echoes => &[FaultKind::Echo],
-            Self::SlowSaves => &[FaultKind::SlowSave],
-        }
-    }
 }
 
 impl Rates {

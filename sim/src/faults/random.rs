@@ -35,15 +35,6 @@ const SLOT_FAULT_KINDS: &[FaultKind] = &[
     FaultKind::Straggle,
 ];
 
-/// Further kinds, which the simulator tries only if they have a rate. The scenarios [aim](Aim) them instead.
-const AIMED_FAULT_KINDS: &[FaultKind] = &[
-    FaultKind::Sleep,
-    FaultKind::SetClockRight,
-    FaultKind::BareMajority,
-    FaultKind::Echo,
-    FaultKind::SlowSave,
-];
-
 /// Probability of 50%, in parts per million.
 const FIFTY_PERCENT: u32 = 500_000;
 /// Probability that a fault affects the leader instead of a random node, per million.
@@ -108,8 +99,7 @@ pub(crate) fn draw_slot_fault(
 ) -> Option<Fault> {
     // Roll the dice for each kind of fault in turn, and stop at the first hit.
     let is_hit = |kind: &FaultKind| rng.chance(rates.per_million(*kind) * rate_factor);
-    let further_kinds = AIMED_FAULT_KINDS.iter().filter(|kind| rates.per_million(**kind) > 0);
-    let kind = SLOT_FAULT_KINDS.iter().chain(further_kinds).copied().find(is_hit)?;
+    let kind = SLOT_FAULT_KINDS.iter().copied().find(is_hit)?;
 
     // Choose the victim: often the leader, whose faults matter most, and otherwise a random node.
     let random_node = draw_node(node_count, rng);
@@ -137,32 +127,6 @@ pub(crate) fn draw_slot_fault(
     } else {
         fault
     })
-}
-
-/// Decides at random whether a fault at which the scenario aims begins in the current time slot.
-pub(crate) fn draw_aimed_fault(
-    aim: Aim,
-    node_count: u64,
-    leader: Option<u8>,
-    is_leader_new: bool,
-    rng: &mut Rng,
-) -> Option<Fault> {
-    // Without a victim, the fault strikes a random node.
-    let (kind, victim) = match aim {
-        Aim::Echoes if leader.is_some() && rng.chance(10_000) => (FaultKind::Echo, leader),
-        // A sleep strikes all nodes alike.
-        Aim::Sleeps if rng.chance(7_000) => (FaultKind::Sleep, Some(0)),
-        Aim::Sleeps if rng.chance(80_000) => (FaultKind::SetClockRight, None),
-        // The logs differ most just after an election.
-        Aim::BareMajorities if is_leader_new && rng.chance(700_000) => {
-            (FaultKind::BareMajority, leader)
-        }
-        Aim::BareMajorities if rng.chance(10_000) => (FaultKind::BareMajority, None),
-        Aim::SlowSaves if rng.chance(6_000) => (FaultKind::SlowSave, None),
-        _ => return None,
-    };
-    let fault = draw_host_fault_parameters(Fault::new(kind), rng);
-    Some(fault.at(victim.unwrap_or_else(|| rng.below(node_count) as u8)))
 }
 
 /// Decides at random whether a node falls behind while it saves a snapshot.
@@ -213,13 +177,6 @@ fn draw_host_fault_parameters(fault: Fault, rng: &mut Rng) -> Fault {
         }
         FaultKind::ClockStep => fault.with_clock_jump_ms(draw_clock_jump_ms(rng)),
         FaultKind::ClockDrift => fault.with_clock_drift_ppm(draw_clock_drift_ppm(rng)),
-        FaultKind::Sleep => {
-            let duration_ms = rng.between(5_000, 10_000);
-            let stopped_clocks = rng.pick(&[0, 1, 1, 2]);
-            fault.lasting(duration_ms).with_amount(stopped_clocks)
-        }
-        FaultKind::Echo => fault.lasting(rng.between(3_000, 5_000)),
-        FaultKind::SlowSave => fault.lasting(rng.between(8_000, 12_000)),
         // The remaining faults either take nodes down, or have no parameters.
         _ => draw_outage_parameters(fault, rng),
     }
@@ -338,13 +295,6 @@ mod tests {
             let node_count = 3 + seed % 6;
             draw_slot_fault(&always, 1, node_count, Some(0), &mut Rng::new(seed)).expect("a fault")
         })
-    }
-
-    #[test]
-    fn aimed_fault_also_follows_a_rate() {
-        for kind in AIMED_FAULT_KINDS {
-            assert!(faults_of(*kind).all(|fault| fault.kind == *kind), "{kind:?}");
-        }
     }
 
     #[test]

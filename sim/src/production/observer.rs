@@ -9,7 +9,7 @@ use plimsoll::crdt::{MemberId, MemberList, Replica, WriteResult};
 use plimsoll::gossip::ReplicaKind;
 use plimsoll::kv::QualifiedKey;
 use plimsoll::node::NodeObserver;
-use plimsoll::raft::steps::Step;
+use plimsoll::raft::steps::Event;
 use plimsoll::raft::{AppliedCommand, ClusterId, Envelope, StateChange};
 use plimsoll::value::Encoded;
 
@@ -98,9 +98,9 @@ impl NodeObserver for HostObserver {
         self.shared.lock().event_log.observe_message(self.host_index, envelope);
     }
 
-    fn raft_steps(&self, cluster: ClusterId, steps: &[Step]) {
+    fn raft_events(&self, cluster: ClusterId, events: &[Event]) {
         let state = &mut *self.shared.lock();
-        state.steps.check_steps(cluster, steps, state.event_log.last_time(), |id| id.to_string());
+        state.steps.check_events(cluster, events, state.event_log.last_time(), |id| id.to_string());
     }
 
     fn goodbye_after(&self) -> Option<Duration> {

@@ -235,7 +235,7 @@ impl RemoteClient {
                 let page = self.client.page(keyspace, query, timeout).await?;
                 Ok(answers::from_page(&page))
             }
-            Request::Put(_) | Request::Increment(_) | Request::Delete(_) | Request::Transact(_) => {
+            Request::Put(_) | Request::Delete(_) | Request::Transact(_) => {
                 unreachable!("only reads are passed to send_read")
             }
         }

@@ -20,7 +20,7 @@ pub(crate) fn action_text(action: &Action) -> String {
     match action {
         Action::Advance => "remove expired entries".to_owned(),
         Action::OpenSession => "open a client session".to_owned(),
-        Action::Increment { key, increment, .. } => {
+        _ if let Some((key, increment)) = action.increment() => {
             format!("add {} to {key:?}", increment.by)
         }
         Action::Write { .. } | Action::Transact { .. } => {

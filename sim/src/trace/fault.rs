@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::faults::links::{link, links_between};
-use crate::faults::{Fault, FaultKind};
+use crate::faults::{Fault, FaultKind, Special};
 use crate::names::{NODES_MAX, NodeName};
 
 /// Displays a fault in plain words, such as `n1 pauses for 4s`.
@@ -12,6 +12,9 @@ pub(super) struct FaultText(pub Fault);
 
 impl fmt::Display for FaultText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(special) = Special::of(self.0) {
+            return describe_special(special, self.0, f);
+        }
         let Fault { kind, node, set: link_bits, for_ms, amount } = self.0;
         let node = NodeName(node);
         let duration = Duration::from_millis(for_ms);
@@ -64,35 +67,34 @@ impl fmt::Display for FaultText {
             FaultKind::Add => f.write_str("a node joins the cluster"),
             FaultKind::Remove => write!(f, "{node} is removed from the cluster"),
             FaultKind::Transfer => write!(f, "the leader transfers leadership to {node}"),
-            FaultKind::LostMajority => f.write_str(lost_majority_in_words(amount)),
-            FaultKind::Sleep => write!(f, "{} for {duration:?}", sleep_in_words(amount)),
-            FaultKind::SetClockRight => {
-                write!(f, "the next wrong clock from {node} on is set right")
+            FaultKind::LostMajority if amount > 0 => {
+                f.write_str("the leader crashes, and a majority loses its disks in the election")
             }
-            FaultKind::BareMajority => {
-                write!(f, "only a bare majority, without {node}, is repaired")
+            FaultKind::LostMajority => {
+                f.write_str("all nodes but one lose their disks, and the survivor is recovered")
             }
-            FaultKind::Echo => {
-                write!(f, "{node} is away for {duration:?}, and then gets its last messages again")
-            }
-            FaultKind::SlowSave => write!(f, "{node} finishes no snapshot for {duration:?}"),
         }
     }
 }
 
-const fn lost_majority_in_words(amount: i64) -> &'static str {
-    if amount > 0 {
-        "the leader crashes, and a majority loses its disks in the election"
-    } else {
-        "all nodes but one lose their disks, and the survivor is recovered"
-    }
-}
-
-const fn sleep_in_words(stopped_clocks: i64) -> &'static str {
-    match stopped_clocks {
-        0 => "all nodes sleep",
-        1 => "all nodes and their monotonic clocks stop",
-        _ => "all nodes and all their clocks stop",
+fn describe_special(special: Special, fault: Fault, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    let (node, duration) = (NodeName(fault.node), Duration::from_millis(fault.for_ms));
+    match (special, fault.amount) {
+        (Special::Sleep, 0) => write!(f, "all nodes sleep for {duration:?}"),
+        (Special::Sleep, 1) => {
+            write!(f, "all nodes and their monotonic clocks stop for {duration:?}")
+        }
+        (Special::Sleep, _) => write!(f, "all nodes and all their clocks stop for {duration:?}"),
+        (Special::SetClockRight, _) => {
+            write!(f, "the next wrong clock from {node} on is set right")
+        }
+        (Special::Echo, _) => {
+            write!(f, "{node} is away for {duration:?}, and then gets its last messages again")
+        }
+        (Special::SlowSave, _) => write!(f, "{node} finishes no snapshot for {duration:?}"),
+        (Special::BareMajority, _) => {
+            write!(f, "only a bare majority, without {node}, is repaired")
+        }
     }
 }
 

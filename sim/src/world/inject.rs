@@ -16,7 +16,7 @@ use super::disk_faults::cancel_power_failure;
 use super::events::{Event, HostIndex, Packet, ProcessEvent};
 use super::run::{HashedEvent, Injection, SHORTEST_DELAY_US, SLOT_US, WHOLE_CLUSTER};
 use crate::choices::Subject;
-use crate::faults::{Fault, FaultKind};
+use crate::faults::{Fault, FaultKind, Special};
 use crate::promises::Violation;
 use crate::rng::Rng;
 
@@ -65,6 +65,16 @@ impl World {
             return Ok(Injection::Skipped);
         }
 
+        match Special::of(fault) {
+            Some(_) if self.run.plan.has_replicas() => return Ok(Injection::Skipped),
+            Some(Special::Sleep) => return Ok(self.sleep(fault)),
+            Some(Special::SetClockRight) => return Ok(self.raft_part().set_clock_right(index)),
+            Some(Special::BareMajority) => return Ok(self.leave_bare_majority(index)),
+            Some(Special::Echo) => return Ok(self.begin_echo(fault)),
+            Some(Special::SlowSave) => return Ok(self.delay_saves(fault)),
+            None => {}
+        }
+
         // After a clock fault, our checks allow the CRDT replicas to report clock errors.
         if matches!(fault.kind, FaultKind::ClockStep | FaultKind::ClockDrift) {
             self.replicas.has_changed_clocks = true;
@@ -92,22 +102,6 @@ impl World {
                 self.schedule_end_of(fault);
             }
             FaultKind::ClockDrift => host.clock.set_drift(self.run.now_us, fault.clock_drift_ppm()),
-
-            // These five are made for Raft, and the checks of replicas do not expect them.
-            FaultKind::Sleep
-            | FaultKind::SetClockRight
-            | FaultKind::BareMajority
-            | FaultKind::Echo
-            | FaultKind::SlowSave
-                if self.run.plan.has_replicas() =>
-            {
-                return Ok(Injection::Skipped);
-            }
-            FaultKind::Sleep => return Ok(self.sleep(fault)),
-            FaultKind::SetClockRight => return Ok(self.raft_part().set_clock_right(index)),
-            FaultKind::BareMajority => return Ok(self.leave_bare_majority(index)),
-            FaultKind::Echo => return Ok(self.begin_echo(fault)),
-            FaultKind::SlowSave => return Ok(self.delay_saves(fault)),
 
             // Delayed gossip (Straggle) and a return to older data (SetBack) hit only replicas.
             FaultKind::Straggle | FaultKind::SetBack => {

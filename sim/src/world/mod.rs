@@ -167,11 +167,11 @@ impl World {
         })
     }
 
-    /// Like [`Self::run`], but also returns the steps of the Raft nodes.
+    /// Like [`Self::run`], but also returns the events of the Raft nodes.
     #[cfg(not(target_family = "wasm"))]
-    pub(crate) fn run_for_raft_steps(
+    pub(crate) fn run_for_raft_events(
         &mut self,
-    ) -> (Result<Summary, Violation>, Vec<plimsoll::raft::steps::Step>) {
+    ) -> (Result<Summary, Violation>, Vec<plimsoll::raft::steps::Event>) {
         self.raft.checker.steps.recorded = Some(Vec::new());
         let result = self.run();
 

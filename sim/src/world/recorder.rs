@@ -117,8 +117,7 @@ impl Host {
             let log = node.log();
             add("term of last entry", log.term_at(log.last_index()).unwrap_or(0).to_string());
             for (keyspace, key) in keys {
-                if let Some(record) =
-                    node.machine().record(KeyRef::new(keyspace, key), UnixMillis(0))
+                if let Some(record) = node.machine().get(KeyRef::new(keyspace, key), UnixMillis(0))
                 {
                     let version = record.version.to_string();
                     let revision = version.rsplit('-').next().unwrap_or_default();

@@ -31,7 +31,7 @@ pub fn read(reader: impl BufRead) -> Result<Recording> {
 
 /// Reads a history whose registers all start with the value `initial`, if one is given.
 pub(crate) fn read_with_initial(reader: impl BufRead, initial: Option<&Json>) -> Result<Recording> {
-    let mut lines = Lines::of_file(reader)?;
+    let mut lines = Lines::new(reader);
     let first = lines.next_with_text()?.unwrap_or_default();
     if let Some(problem) = encoding_problem(first) {
         return Err(line_error(1, problem));
@@ -65,7 +65,9 @@ fn encoding_problem(start: &[u8]) -> Option<&'static str> {
         [b'J', b'E', b'P', b'S', b'E', b'N', 0, ..] => {
             Some("this is Jepsen's binary file; use the history.edn beside it")
         }
-        _ if start.contains(&0) => Some("the file has NUL bytes; save it as text in UTF-8"),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..] => {
+            Some("the file is UTF-16, UTF-32 or binary; save it as UTF-8")
+        }
         _ => None,
     }
 }

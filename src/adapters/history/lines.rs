@@ -1,10 +1,12 @@
 //! Reads the lines of a history file, within the limits on their number and length.
 
-use std::io::{self, BufRead};
+use std::io::BufRead;
 
-use crate::adapters::text;
 use crate::core::types::error::{Error, Result};
 use crate::core::types::limits::{HISTORY_LINE_BYTES_MAX, HISTORY_LINES_MAX};
+
+/// Some editors write this mark at the start of a file.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Returns the error for a problem in a line.
 pub(super) fn line_error(line: usize, problem: impl std::fmt::Display) -> Error {
@@ -20,20 +22,6 @@ pub(super) struct Lines<R> {
     line: Vec<u8>,
     /// True if the next read returns the current line again.
     repeats: bool,
-}
-
-fn read_error(line: usize, error: &io::Error) -> Error {
-    if error.kind() == io::ErrorKind::InvalidData {
-        return line_error(line, error);
-    }
-    Error::unavailable(format!("cannot read line {line}: {error}"))
-}
-
-impl<'a> Lines<Box<dyn BufRead + 'a>> {
-    /// Reads a file, which may have a byte order mark.
-    pub fn of_file(file: impl BufRead + 'a) -> Result<Self> {
-        text::as_utf8(file).map(Self::new).map_err(|error| read_error(1, &error))
-    }
 }
 
 impl<R: BufRead> Lines<R> {
@@ -63,10 +51,10 @@ impl<R: BufRead> Lines<R> {
         }
         self.line.clear();
         let limit = HISTORY_LINE_BYTES_MAX as u64 + 1;
-        let mut limited = io::Read::take(&mut self.reader, limit);
-        let bytes_read = limited
-            .read_until(b'\n', &mut self.line)
-            .map_err(|error| read_error(self.number + 1, &error))?;
+        let mut limited = std::io::Read::take(&mut self.reader, limit);
+        let bytes_read = limited.read_until(b'\n', &mut self.line).map_err(|error| {
+            Error::unavailable(format!("cannot read line {}: {error}", self.number + 1))
+        })?;
         if bytes_read == 0 {
             return Ok(None);
         }
@@ -86,6 +74,9 @@ impl<R: BufRead> Lines<R> {
         if self.number > self.lines_max {
             let problem = format!("a history has at most {} lines", self.lines_max);
             return Err(line_error(self.number, problem).with_detail("limit", self.lines_max));
+        }
+        if self.number == 1 && self.line.starts_with(BYTE_ORDER_MARK) {
+            self.line.drain(..BYTE_ORDER_MARK.len());
         }
         Ok(Some(&self.line))
     }

@@ -172,5 +172,28 @@ impl JsonColumn {
     }
 }
 
+// These two take most of the time of a large value of bytes in an SQL store. Their loops neither
+// grow a vector nor end early, so that the compiler can use vector instructions.
+
+pub(crate) fn to_hex(bytes: &[u8]) -> String {
+    let digit = |number: u8| if number < 10 { b'0' + number } else { b'a' - 10 + number };
+    let mut pairs = vec![[0; 2]; bytes.len()];
+    for (pair, byte) in pairs.iter_mut().zip(bytes) {
+        *pair = [digit(byte >> 4), digit(byte & 0xf)];
+    }
+    String::from_utf8(pairs.into_flattened()).expect("digits are ASCII")
+}
+
+pub(crate) fn from_hex(text: &str) -> Option<Vec<u8>> {
+    let (pairs, odd_digit) = text.as_bytes().as_chunks::<2>();
+    let has_only_digits = text.bytes().fold(true, |so_far, byte| so_far & byte.is_ascii_hexdigit());
+    if !has_only_digits || !odd_digit.is_empty() {
+        return None;
+    }
+    // The low bits of `a` and `A` are 1, and only letters have the bit 6.
+    let number = |digit: u8| (digit & 0xf) + 9 * (digit >> 6);
+    Some(pairs.iter().map(|&[high, low]| number(high) << 4 | number(low)).collect())
+}
+
 #[cfg(test)]
 mod tests;

@@ -9,13 +9,11 @@ use std::fmt;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use crate::adapters::text;
-use crate::core::types::hex;
 use crate::core::types::quote::shell_path;
 
 const SECRET_BYTES: usize = 32;
 
-/// Character that some editors write at the start of a file. It stays in files that a shell joins, or reads into a variable.
+/// Character that some editors write at the start of a file.
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Maximum number of bytes to read from a secret file, including white space around the digits.
@@ -100,9 +98,8 @@ impl Secret {
         let mut bytes = Vec::new();
         opened.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(unreadable)?;
         let malformed = SecretError::Malformed { file: Some(file.to_owned()) };
-        // The error of the decoder would show a byte of the secret.
-        let text = text::decode(&bytes).map_err(|_| malformed.clone())?;
-        Self::parse_lines(&text).ok_or(malformed)
+        let text = str::from_utf8(&bytes).map_err(|_| malformed.clone())?;
+        Self::parse_lines(text).ok_or(malformed)
     }
 
     fn parse_lines(text: &str) -> Option<Self> {
@@ -126,7 +123,7 @@ impl Secret {
     /// Returns the secret as 64 hexadecimal digits.
     #[must_use]
     pub fn to_hex(&self) -> String {
-        hex::encode(&self.first)
+        self.first.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
     pub(crate) const fn as_bytes(&self) -> &[u8; SECRET_BYTES] {
@@ -202,7 +199,16 @@ fn check_mode(_: &Path, _: &std::fs::Metadata) -> Result<(), SecretError> {
 }
 
 fn read_hex(text: &str) -> Option<[u8; SECRET_BYTES]> {
-    hex::decode(text)?.try_into().ok()
+    let digits = text.as_bytes();
+    if digits.len() != 2 * SECRET_BYTES {
+        return None;
+    }
+    let mut bytes = [0; SECRET_BYTES];
+    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
+        let [high, low] = [pair[0], pair[1]].map(|digit| char::from(digit).to_digit(16));
+        *byte = (high? << 4 | low?) as u8;
+    }
+    Some(bytes)
 }
 
 #[cfg(test)]

@@ -156,7 +156,7 @@ fn scheduler_functions(lua: &Lua, explorer: &Explorer) -> mlua::Result<Table> {
         "name_site",
         |_, explorer, (line, method, is_in_library): (LuaString, LuaString, bool)| {
             let (line, method) = (line.to_string_lossy(), method.to_string_lossy());
-            explorer.name_site(line, method, is_in_library);
+            explorer.name_site_with_origin(line, method, is_in_library);
         },
     )?;
     all.add("answer_body", |_, it, ()| {

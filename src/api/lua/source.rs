@@ -1,7 +1,5 @@
 //! Prepares script files for Lua, as editors and other programs save them.
 
-use encoding_rs::{Encoding, UTF_8};
-
 use crate::core::types::error::{Error, Result};
 
 /// Returns the part of a script that Lua can read: without a byte order mark, and without a first
@@ -11,15 +9,23 @@ use crate::core::types::error::{Error, Result};
 /// Returns `INVALID`, with the cause and the fix, if the script is UTF-16 text or was compiled by
 /// another version of Lua.
 pub fn source_text(source: &[u8]) -> Result<&[u8]> {
-    // The strings of a script keep their bytes, so nothing is decoded.
-    let (encoding, mark_len) = Encoding::for_bom(source).unwrap_or((UTF_8, 0));
-    if encoding != UTF_8 {
+    if is_utf16(source) {
         return Err(Error::invalid("the script is UTF-16 text; save it as UTF-8"));
     }
-    let text = &source[mark_len..];
+    let text = source.strip_prefix(BYTE_ORDER_MARK).unwrap_or(source);
     let text = if text.starts_with(b"#") { skip_first_line(text) } else { text };
     check_compiled(text)?;
     Ok(text)
+}
+
+/// Returns true if the text starts with a UTF-16 byte order mark, or if exactly one of its first
+/// two bytes is zero. A script in UTF-8 has neither.
+fn is_utf16(source: &[u8]) -> bool {
+    match source {
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => true,
+        [first, second, ..] => (*first == 0) != (*second == 0),
+        _ => false,
+    }
 }
 
 /// Removes the first line of a script, but keeps its newline so that line numbers remain correct.
@@ -47,6 +53,7 @@ fn check_compiled(text: &[u8]) -> Result<()> {
     )))
 }
 
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// First byte of a compiled chunk.
 const BYTECODE_MARK: &[u8] = b"\x1b";
 /// Version byte of a chunk compiled by Lua 5.4.
@@ -79,6 +86,8 @@ mod tests {
         for (source, cause) in [
             (&b"\xff\xfep\0r\0"[..], "UTF-16"),
             (b"\xfe\xff\0p\0r", "UTF-16"),
+            (b"p\0r\0", "UTF-16"),
+            (b"\0p\0r", "UTF-16"),
             (b"\x1bLua\x51\0", "Lua 5.1"),
             (b"\x1bLJ\x02", "LuaJIT"),
         ] {

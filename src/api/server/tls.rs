@@ -18,7 +18,6 @@ use x509_cert::der::oid::db::rfc8410::ID_ED_25519;
 use x509_cert::der::{Decode as _, Encode as _};
 use x509_cert::ext::pkix::SubjectAltName;
 
-use crate::adapters::text;
 use crate::core::types::error::{Error, Result};
 use crate::stores::config::TlsFiles;
 
@@ -122,15 +121,12 @@ impl<'a> File<'a> {
                  server.pem",
             ));
         }
-        // A file in DER is no text, and the comments of PEM may have any encoding. Within a block, a
-        // byte that is not ASCII makes the block damaged.
-        let mut utf8 = Vec::new();
-        text::as_utf8(&file.bytes[..])
-            .and_then(|mut reader| reader.read_to_end(&mut utf8))
-            .map_err(|error| file.invalid(error))?;
+        // PEM is ASCII. Dropping all else removes byte order marks, and decodes UTF-16.
+        let ascii = file.bytes.iter().filter(|byte| matches!(byte, 1..=127));
+        let ascii: String = ascii.copied().map(char::from).collect();
         // `cat` joins two blocks in one line if the first file has no final newline.
-        let pem = String::from_utf8_lossy(&utf8).replace("-----BEGIN", "\n-----BEGIN");
-        file.text = pem.lines().flat_map(|line| [line.trim(), "\n"]).collect();
+        let ascii = ascii.replace("-----BEGIN", "\n-----BEGIN");
+        file.text = ascii.lines().flat_map(|line| [line.trim(), "\n"]).collect();
         Ok(file)
     }
 

@@ -195,8 +195,8 @@ fn execute(model: &mut Spec, call: &Call, now: UnixMillis) -> CallResult {
         Request::List(query) => {
             CallResult::Ok(ReturnValue::page(model.list(now, &call.keyspace, query)))
         }
-        Request::Increment(request) => {
-            let written = model.increment(now, &full_key(&request.key), request.increment);
+        Request::Put(_) if let Some((key, increment)) = call.request.increment() => {
+            let written = model.increment(now, &full_key(key), increment);
             written.map(entry_return_value).map_or_else(CallResult::failed, CallResult::Ok)
         }
         Request::Put(put) => {

@@ -22,8 +22,6 @@ pub(super) enum Effect<'a> {
         value: &'a Value,
         ttl: Option<Ttl>,
     },
-    /// An increment. The checkers that compute sums read its step from the request.
-    Add,
     Delete,
     /// No change. The operation only has a condition.
     Check,
@@ -45,7 +43,7 @@ impl OperationRef<'_> {
     }
 }
 
-/// Returns the operations of a write in order. A read has none.
+/// Returns the operations of a put, delete or transaction in order. A read has none.
 pub(super) fn operations_of(request: &Request) -> impl Iterator<Item = OperationRef<'_>> {
     // At most one of the two is filled. Chaining them gives all requests the same iterator type.
     let mut single = None;
@@ -53,11 +51,9 @@ pub(super) fn operations_of(request: &Request) -> impl Iterator<Item = Operation
     match request {
         Request::Put(put) => {
             let effect = Effect::Put { value: &put.value, ttl: put.ttl };
-            single = Some(OperationRef { key: &put.key, condition: put.condition, effect });
-        }
-        Request::Increment(request) => {
-            let effect = Effect::Add;
-            single = Some(OperationRef { key: &request.key, condition: Condition::None, effect });
+            // The value of an increment is its step.
+            let condition = request.increment().map_or(put.condition, |_| Condition::None);
+            single = Some(OperationRef { key: &put.key, condition, effect });
         }
         Request::Delete(delete) => {
             let condition = delete.if_version.map_or(Condition::None, Condition::Version);

@@ -1,23 +1,20 @@
-//! The options of a test, and the text of a schedule.
+//! The options of a test.
 
 use std::collections::BTreeMap;
 
-use super::run::{Bounds, Fault, Rules, WAIT_MS_MAX};
+use super::run::{Bounds, FAULTS, Rules, WAIT_MS_MAX};
 use crate::core::types::error::{Error, Result};
 
 /// Start of the text of a schedule. A schedule counts moves, so the number must grow whenever the moves change.
-const SCHEDULE_PREFIX: &str = "3-";
-
-/// The moves of one run: the index of the move at each depth where it is not 0.
-pub(super) type Schedule = BTreeMap<usize, usize>;
+pub(super) const SCHEDULE_PREFIX: &str = "3-";
 
 /// The options of a test.
 #[derive(Clone)]
 pub struct Options {
     pub(super) bounds: Bounds,
     pub(super) rules: Rules,
-    /// The only run to make.
-    pub(super) replay: Option<Schedule>,
+    /// The only run to make: the index of the move at each depth where it is not 0.
+    pub(super) replay: Option<BTreeMap<usize, usize>>,
 }
 
 impl Options {
@@ -31,17 +28,27 @@ impl Options {
         without: &[String],
         replay: Option<&str>,
     ) -> Result<Self> {
-        let mut left_out = [false; Fault::ALL.len()];
-        for name in without {
-            left_out[parse_fault(name)? as usize] = true;
-        }
-        let bounds = Bounds {
-            faults: to_count("faults", faults)?,
-            preemptions: to_count("preemptions", preemptions)?,
-            left_out,
+        let count = |name: &str, number: f64| match number >= 0.0 && number.floor() == number {
+            true => Ok(number as u32),
+            false => Err(Error::invalid(format!("{name}: {number} is not a count; set 0 or more"))),
         };
-        let replay = replay.map(parse_schedule).transpose()?;
-        Ok(Self { bounds, rules: Rules::default(), replay })
+        if let Some(name) = without.iter().find(|name| !FAULTS.contains(&name.as_str())) {
+            return Err(Error::invalid(format!(
+                "without: {name:?} is not a fault; they are {}",
+                FAULTS.join(", ")
+            )));
+        }
+        let without = FAULTS.map(|fault| without.iter().any(|name| name == fault));
+        let bounds = Bounds {
+            faults: count("faults", faults)?,
+            preemptions: count("preemptions", preemptions)?,
+            without,
+        };
+        Ok(Self {
+            bounds,
+            rules: Rules::default(),
+            replay: replay.map(parse_schedule).transpose()?,
+        })
     }
 
     /// Sets the longest time of a call and of a pause, in seconds. Both may be infinite.
@@ -49,37 +56,21 @@ impl Options {
     /// # Errors
     /// `INVALID` with the name of the wrong option.
     pub fn with_times(mut self, latency: f64, longest_pause: f64) -> Result<Self> {
-        self.rules.latency_ms = to_milliseconds("latency", latency)?;
-        let pause_ms = to_milliseconds("longest_pause", longest_pause)?;
-        self.rules.pause_ms_max = (pause_ms < WAIT_MS_MAX).then_some(pause_ms);
+        let milliseconds = |name: &str, seconds: f64| match seconds {
+            0.0.. => Ok(((seconds * 1e3).round() as u64).min(WAIT_MS_MAX)),
+            _ => Err(Error::invalid(format!(
+                "{name}: {seconds} is not a time; set 0 or more seconds"
+            ))),
+        };
+        self.rules.latency_ms = milliseconds("latency", latency)?;
+        self.rules.pause_ms_max =
+            Some(milliseconds("longest_pause", longest_pause)?).filter(|ms| *ms < WAIT_MS_MAX);
         Ok(self)
     }
 }
 
-fn parse_fault(name: &str) -> Result<Fault> {
-    Fault::ALL.into_iter().find(|fault| fault.as_str() == name).ok_or_else(|| {
-        let names = Fault::ALL.map(Fault::as_str).join(", ");
-        Error::invalid(format!("without: {name:?} is not a fault; they are {names}"))
-    })
-}
-
-/// Converts a bound. Infinity becomes the greatest count.
-fn to_count(option: &str, number: f64) -> Result<u32> {
-    if number >= 0.0 && number.floor() == number {
-        return Ok(number as u32);
-    }
-    Err(Error::invalid(format!("{option}: {number} is not a count; set 0 or more")))
-}
-
-fn to_milliseconds(option: &str, seconds: f64) -> Result<u64> {
-    if seconds >= 0.0 {
-        return Ok(((seconds * 1e3).round() as u64).min(WAIT_MS_MAX));
-    }
-    Err(Error::invalid(format!("{option}: {seconds} is not a time; set 0 or more seconds")))
-}
-
 /// Parses a schedule such as `3-2.1-7.3`, which makes the move 1 at the depth 2 and the move 3 at the depth 7.
-fn parse_schedule(text: &str) -> Result<Schedule> {
+fn parse_schedule(text: &str) -> Result<BTreeMap<usize, usize>> {
     let parse_turn = |turn: &str| {
         let (depth, index) = turn.split_once('.')?;
         Some((depth.parse().ok()?, index.parse().ok()?))
@@ -91,13 +82,4 @@ fn parse_schedule(text: &str) -> Result<Schedule> {
              the schedule of the failure, which starts with {SCHEDULE_PREFIX}"
         ))
     })
-}
-
-/// Returns the text that [`parse_schedule`] reads.
-pub(super) fn schedule_text(schedule: &Schedule) -> String {
-    if schedule.is_empty() {
-        return format!("{SCHEDULE_PREFIX}0.0");
-    }
-    let turns: Vec<_> = schedule.iter().map(|(depth, index)| format!("{depth}.{index}")).collect();
-    format!("{SCHEDULE_PREFIX}{}", turns.join("-"))
 }

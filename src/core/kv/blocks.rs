@@ -196,7 +196,7 @@ mod tests {
                 packed.encode(&mut actual);
                 assert_eq!(actual.as_slice(), expected.as_slice());
                 assert_eq!((packed.encoded_len(), packed.hash()), (expected.len(), record.hash()));
-                assert_eq!(packed.record(), record);
+                assert_eq!(packed.kept_record(), &record);
                 assert_eq!(packed, Packed::new(&key, Arc::clone(&record)));
             }
         }

@@ -7,7 +7,7 @@ use std::fmt;
 
 use super::key::QualifiedKey;
 use crate::core::types::clock::UnixMillis;
-use crate::core::types::entry::{Condition, Ttl, Version};
+use crate::core::types::entry::{Condition, PutOptions, Ttl, Version};
 use crate::core::types::error::{Cause, Error, ErrorKind};
 use crate::core::types::increment::Increment;
 use crate::core::types::limits::SESSION_REPLIES_MAX;
@@ -47,15 +47,6 @@ pub enum Action {
         /// Whether to remove expired entries before writing, to free space in a full store.
         make_room: bool,
     },
-    /// Adds to the integer of a key. It is rejected if the key has another value, or if the sum overflows.
-    Increment {
-        /// The key of the counter.
-        key: QualifiedKey,
-        /// The step, and what becomes of the deadline.
-        increment: Increment,
-        /// Whether to remove expired entries before writing, to free space in a full store.
-        make_room: bool,
-    },
     /// Advances the state machine's clock and removes expired entries, earliest expiry first.
     ///
     /// One command removes at most [`crate::limits::REMOVALS_MAX`] entries.
@@ -64,80 +55,43 @@ pub enum Action {
     OpenSession,
 }
 
-/// The time to live of a put or an increment, whose deadline the proposer may still change.
-#[cfg(any(feature = "raft", feature = "store"))]
-pub(crate) struct ProposedTtl<'a> {
-    pub key: &'a QualifiedKey,
-    pub condition: Condition,
-    pub ttl: &'a mut Ttl,
-}
-
 impl Action {
-    /// Returns the puts, deletes and checks: one for a single write, all of a transaction, otherwise none.
+    /// Returns the writes to execute: one for a single write, all of a transaction, otherwise none.
     #[must_use]
     pub fn writes(&self) -> &[Write] {
         match self {
             Self::Write { write, .. } => std::slice::from_ref(write),
             Self::Transact { writes, .. } => writes,
-            Self::Increment { .. } | Self::Advance | Self::OpenSession => &[],
+            Self::Advance | Self::OpenSession => &[],
         }
     }
 
-    /// Returns the keys that the action writes or checks, in order.
-    pub fn keys(&self) -> impl Iterator<Item = &QualifiedKey> {
-        let counter = match self {
-            Self::Increment { key, .. } => Some(key),
-            _ => None,
-        };
-        self.writes().iter().map(Write::key).chain(counter)
-    }
-
-    /// Returns the time to live of each put or increment that has one, with its key.
-    pub fn ttls(&self) -> impl Iterator<Item = (&QualifiedKey, Ttl)> {
-        let of_increment = match self {
-            Self::Increment { key, increment, .. } => increment.ttl.map(|ttl| (key, ttl)),
-            _ => None,
-        };
-        let of_puts = self.writes().iter().filter_map(|write| match write {
-            Write::Put { key, ttl: Some(ttl), .. } => Some((key, *ttl)),
-            _ => None,
-        });
-        of_puts.chain(of_increment)
-    }
-
-    /// Lends out what [`Self::ttls`] returns.
     #[cfg(any(feature = "raft", feature = "store"))]
-    pub(crate) fn proposed_ttls(&mut self) -> impl Iterator<Item = ProposedTtl<'_>> {
-        let mut of_increment = None;
-        let writes = match self {
+    pub(crate) fn writes_mut(&mut self) -> &mut [Write] {
+        match self {
             Self::Write { write, .. } => std::slice::from_mut(write),
             Self::Transact { writes, .. } => writes,
-            Self::Increment { key, increment: Increment { ttl: Some(ttl), .. }, .. } => {
-                of_increment = Some(ProposedTtl { key, condition: Condition::None, ttl });
-                &mut []
-            }
-            Self::Increment { .. } | Self::Advance | Self::OpenSession => &mut [],
-        };
-        let of_puts = writes.iter_mut().filter_map(|write| match write {
-            Write::Put { key, ttl: Some(ttl), condition, .. } => {
-                Some(ProposedTtl { key, condition: *condition, ttl })
-            }
-            _ => None,
-        });
-        of_puts.chain(of_increment)
+            Self::Advance | Self::OpenSession => &mut [],
+        }
     }
 
-    /// Returns the memory that the entries of all puts will take, in bytes. An increment counts as a new counter.
+    /// Returns the key and the increment, if this action is one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn increment(&self) -> Option<(&QualifiedKey, Increment)> {
+        let Self::Write { write: Write::Put { key, value, ttl, condition }, .. } = self else {
+            return None;
+        };
+        let options = PutOptions { ttl: *ttl, condition: *condition };
+        Some((key, Increment::of_put(options, || value.decode())?))
+    }
+
+    /// Returns the memory that the entries of all puts will take, in bytes.
     #[cfg(feature = "raft")]
     pub(crate) fn put_bytes(&self) -> u64 {
-        use super::record::data_bytes;
-        if let Self::Increment { key, increment, .. } = self {
-            let value = Encoded::of_integer(increment.by);
-            return data_bytes(key.as_bytes().len(), value.len(), increment.ttl.is_some());
-        }
         let bytes = |write: &Write| match write {
             Write::Put { key, value, ttl, .. } => {
-                data_bytes(key.as_bytes().len(), value.len(), ttl.is_some())
+                super::record::data_bytes(key.as_bytes().len(), value.len(), ttl.is_some())
             }
             Write::Delete { .. } | Write::Check { .. } => 0,
         };
@@ -147,23 +101,19 @@ impl Action {
     /// Returns true if the state machine removes expired entries when it executes this action.
     pub(super) const fn removes_expired(&self) -> bool {
         match self {
-            Self::Write { make_room, .. }
-            | Self::Transact { make_room, .. }
-            | Self::Increment { make_room, .. } => *make_room,
+            Self::Write { make_room, .. } | Self::Transact { make_room, .. } => *make_room,
             Self::Advance => true,
             Self::OpenSession => false,
         }
     }
 
-    /// Sets the `make_room` flag of a write, a transaction or an increment.
+    /// Sets the `make_room` flag of a write or transaction.
     ///
     /// The state machine then frees space by removing expired entries before it writes.
     #[must_use]
     pub fn making_room(mut self) -> Self {
         match &mut self {
-            Self::Write { make_room, .. }
-            | Self::Transact { make_room, .. }
-            | Self::Increment { make_room, .. } => *make_room = true,
+            Self::Write { make_room, .. } | Self::Transact { make_room, .. } => *make_room = true,
             Self::Advance | Self::OpenSession => {}
         }
         self
@@ -210,12 +160,16 @@ impl Write {
         }
     }
 
-    /// Returns the put that a leader of 0.1.3 logs in place of an increment that it [declines](Increment::declined).
-    #[must_use]
-    pub fn declined_increment(key: &QualifiedKey, increment: Increment) -> Self {
-        let options = increment.declined();
-        let value = Encoded::of_integer(increment.by);
-        Self::Put { key: key.clone(), value, ttl: options.ttl, condition: options.condition }
+    /// Turns an increment into a write that every release rejects.
+    pub(super) fn decline_increment(&mut self) {
+        if Increment::keeps_deadline_in(self.condition()).is_some() {
+            match self {
+                Self::Put { condition, .. } | Self::Check { condition, .. } => {
+                    *condition = Increment::DECLINED;
+                }
+                Self::Delete { if_version, .. } => *if_version = Some(Version::Unversioned),
+            }
+        }
     }
 
     /// Returns the precondition that the key must meet for this write to be executed.
@@ -277,15 +231,6 @@ pub enum CommandResult {
     Written(WriteResult),
     /// Results of [`Action::Transact`], one for each write.
     Transacted(Vec<WriteResult>),
-    /// Result of [`Action::Increment`].
-    Incremented {
-        /// The new value of the counter.
-        sum: i64,
-        /// Version of the new value.
-        version: Version,
-        /// Time at which the counter expires, or None if it never does.
-        deadline: Option<UnixMillis>,
-    },
     /// Result of [`Action::Advance`], which removes expired entries: the number of entries removed.
     Advanced(usize),
     /// Result of [`Action::OpenSession`].
@@ -295,6 +240,24 @@ pub enum CommandResult {
 }
 
 impl CommandResult {
+    /// Returns the result of an increment.
+    ///
+    /// Programs match this enum, so the sum follows the put as a version of the revision 0, which no write has.
+    pub(super) fn incremented(put: WriteResult, sum: i64) -> Self {
+        let version = Version::Numbered { epoch: sum.cast_unsigned(), revision: 0 };
+        Self::Transacted(vec![put, WriteResult::Put { version, deadline: None }])
+    }
+
+    /// Returns the result of the put and the sum, if this is the result of an increment.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sum(&self) -> Option<(WriteResult, i64)> {
+        let Self::Transacted(results) = self else { return None };
+        let [put, WriteResult::Put { version, deadline: None }] = results[..] else { return None };
+        let Version::Numbered { epoch, revision: 0 } = version else { return None };
+        Some((put, epoch.cast_signed()))
+    }
+
     /// Returns true if the command was not executed because its client session or sequence number
     /// was invalid.
     #[must_use]

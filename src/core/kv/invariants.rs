@@ -125,9 +125,7 @@ impl StateMachine {
         // A result that a snapshot has cached for retries must be one that a command can return.
         match result {
             CommandResult::Written(write) => self.check_write_results(std::slice::from_ref(write)),
-            &CommandResult::Incremented { version, deadline, .. } => {
-                self.check_write_results(&[WriteResult::Put { version, deadline }])
-            }
+            _ if let Some((put, _)) = result.sum() => self.check_write_results(&[put]),
             CommandResult::Transacted(writes) => self.check_write_results(writes),
             CommandResult::Advanced(expired_entries_removed) => require(
                 *expired_entries_removed <= limit!(REMOVALS_MAX),

@@ -28,26 +28,18 @@ impl StateMachine {
 
     /// Returns the deadline in log time of the entry that a put replaces, if the put keeps it.
     ///
-    /// A program may also pass the deadline that it has read to `Ttl::until`. That is recognized as
-    /// long as the lag stays the same.
+    /// An older client can't mark the deadline as kept. It sends the one that it has read, which is
+    /// recognized as long as the lag stays the same.
     #[cfg(any(feature = "raft", feature = "store"))]
-    pub(crate) fn kept_deadline(
-        &self,
-        put: &super::command::ProposedTtl<'_>,
-        lag_ms: i64,
-    ) -> Option<UnixMillis> {
-        use crate::core::types::entry::{Condition, Deadline};
-        let replaced = self.entries.get(put.key)?;
-        if put.condition != Condition::Version(replaced.version()) {
+    pub(crate) fn kept_deadline(&self, write: &super::Write, lag_ms: i64) -> Option<UnixMillis> {
+        use crate::core::types::entry::Condition::Version;
+        let super::Write::Put { key, ttl: Some(ttl), condition: Version(version), .. } = write
+        else {
             return None;
-        }
-        let deadline = replaced.deadline()?;
-        let is_kept = match put.ttl.rule() {
-            Deadline::AfterWrite => false,
-            Deadline::At(time_of_day) => time_of_day.0 == deadline.0.saturating_add_signed(lag_ms),
-            Deadline::Kept(_) => true,
         };
-        is_kept.then_some(deadline)
+        let deadline = self.entries.get(key).filter(|it| it.version() == *version)?.deadline()?;
+        let is_repeated = ttl.deadline()?.0 == deadline.0.saturating_add_signed(lag_ms);
+        (ttl.is_kept() || is_repeated).then_some(deadline)
     }
 
     pub(super) fn recorded_lag_ms(&self) -> Option<i64> {
@@ -57,6 +49,16 @@ impl StateMachine {
     #[cfg(feature = "cli")]
     pub(super) fn remove_lag(&mut self) {
         self.entries.remove(&super::QualifiedKey::from_checked(LAG_KEY));
+    }
+}
+
+#[cfg(any(feature = "raft", feature = "store"))]
+impl super::Write {
+    /// Replaces the deadline of a put.
+    pub(crate) fn set_deadline(&mut self, deadline: UnixMillis) {
+        if let Self::Put { ttl: Some(ttl), .. } = self {
+            *ttl = ttl.with_deadline(Some(deadline));
+        }
     }
 }
 

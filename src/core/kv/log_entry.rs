@@ -8,14 +8,13 @@
 //! action: byte, then
 //!     write         make room: byte, write
 //!     transaction   make room: byte, count, writes
-//!     increment     in format version 4: a write with a put of the step, whose condition is the
-//!                   byte 4, or 5 if the counter keeps its deadline
 //!     advance, open session: nothing
 //! write: byte, key, then
 //!     put           value, ttl, condition
 //!     delete        version: as a condition
 //!     check         condition
-//! condition: byte (none, absent, version, unversioned), then the version of a version condition
+//! condition: byte (none, absent, version, unversioned; in format version 4 also increment, and
+//!     increment that keeps the deadline), then the version of a version condition
 //! ```
 //!
 //! The timestamp has a fixed position, so [`LogEntry::peek_stamp`] can read it without decoding the command.
@@ -27,7 +26,6 @@
 use bytes::Bytes;
 
 use super::command::{Action, Command, SessionStamp, Write};
-use super::key::QualifiedKey;
 use super::wire::{
     FIRST_FORMAT, NEWEST_FORMAT, SHAPES_FORMAT, decode_key, decode_session_id, decode_ttl,
     decode_value, decode_version, encode_key, encode_session_id, encode_ttl, encode_version,
@@ -37,7 +35,6 @@ use crate::core::types::codec::{DecodeError, Reader, Writer};
 use crate::core::types::entry::{Condition, Version};
 use crate::core::types::increment::Increment;
 use crate::core::types::limits::TRANSACTION_OPERATIONS_MAX;
-use crate::core::types::value::Encoded;
 
 /// Size of a log entry's header (format version and timestamp), in bytes.
 const HEADER_BYTES: usize = 9;
@@ -135,21 +132,19 @@ impl LogEntry {
 /// Encodes a command. The leader later adds a timestamp with [`LogEntry::prepend_stamp`].
 #[must_use]
 pub fn encode_command(command: &Command) -> Bytes {
-    let mut writer = Writer::with_capacity(encoded_len_hint(&command.action));
+    let mut writer = Writer::with_capacity(encoded_len_hint(command.action.writes()));
     writer.optional_with(command.session, encode_session_stamp);
     encode_action(&mut writer, &command.action);
     writer.finish()
 }
 
-/// Returns enough capacity for most commands with this action, in bytes.
-pub(super) fn encoded_len_hint(action: &Action) -> usize {
+/// Returns enough capacity for most commands with these writes, in bytes.
+pub(super) fn encoded_len_hint(writes: &[Write]) -> usize {
     let value_len = |write: &Write| match write {
         Write::Put { value, .. } => value.len(),
         Write::Delete { .. } | Write::Check { .. } => 0,
     };
-    let values_len: usize = action.writes().iter().map(value_len).sum();
-    let keys_len: usize = action.keys().map(|key| 24 + key.as_bytes().len()).sum();
-    32 + keys_len + values_len
+    32 + writes.iter().map(|it| 24 + it.key().as_bytes().len() + value_len(it)).sum::<usize>()
 }
 
 /// Decodes a command that [`encode_command`] has encoded.
@@ -199,11 +194,6 @@ fn encode_action(writer: &mut Writer, action: &Action) {
                 encode_write(writer, write);
             }
         }
-        Action::Increment { key, increment, make_room } => {
-            writer.byte(ACTION_WRITE);
-            writer.byte(u8::from(*make_room));
-            encode_increment(writer, key, *increment);
-        }
         Action::Advance => writer.byte(ACTION_ADVANCE_TIME),
         Action::OpenSession => writer.byte(ACTION_OPEN_SESSION),
     }
@@ -212,13 +202,7 @@ fn encode_action(writer: &mut Writer, action: &Action) {
 fn decode_action(reader: &mut Reader) -> Decoded<Action> {
     Ok(match reader.byte("an action")? {
         ACTION_WRITE => {
-            let make_room = decode_flag(reader)?;
-            match decode_write(reader)? {
-                DecodedWrite::Write(write) => Action::Write { write, make_room },
-                DecodedWrite::Increment(key, increment) => {
-                    Action::Increment { key, increment, make_room }
-                }
-            }
+            Action::Write { make_room: decode_flag(reader)?, write: decode_write(reader)? }
         }
         ACTION_TRANSACT => {
             Action::Transact { make_room: decode_flag(reader)?, writes: decode_writes(reader)? }
@@ -234,23 +218,7 @@ fn decode_writes(reader: &mut Reader) -> Decoded<Vec<Write>> {
     if count > TRANSACTION_OPERATIONS_MAX {
         return Err(reader.expected("the number of writes"));
     }
-    let writes = (0..count).map(|_| match decode_write(reader)? {
-        DecodedWrite::Write(write) => Ok(write),
-        DecodedWrite::Increment(..) => Err(reader.expected("a write of a transaction")),
-    });
-    writes.collect()
-}
-
-fn encode_increment(writer: &mut Writer, key: &QualifiedKey, increment: Increment) {
-    writer.byte(WRITE_PUT);
-    encode_key(writer, key);
-    writer.bytes(Encoded::of_integer(increment.by).as_bytes());
-    encode_ttl(writer, increment.ttl);
-    writer.byte(if increment.keeps_deadline {
-        CONDITION_INCREMENT_KEEPING
-    } else {
-        CONDITION_INCREMENT
-    });
+    (0..count).map(|_| decode_write(reader)).collect()
 }
 
 pub(super) fn encode_write(writer: &mut Writer, write: &Write) {
@@ -276,26 +244,14 @@ pub(super) fn encode_write(writer: &mut Writer, write: &Write) {
     }
 }
 
-/// What the bytes of a write contain. Only their last byte tells an increment from a put.
-enum DecodedWrite {
-    Write(Write),
-    Increment(QualifiedKey, Increment),
-}
-
-fn decode_write(reader: &mut Reader) -> Decoded<DecodedWrite> {
+fn decode_write(reader: &mut Reader) -> Decoded<Write> {
     let kind = reader.byte("a write")?;
     let key = decode_key(reader)?;
-    let write = match kind {
+    Ok(match kind {
         WRITE_PUT => {
             let value = decode_value(reader)?;
             let ttl = decode_ttl(reader)?;
-            let tag = reader.byte("a condition")?;
-            if matches!(tag, CONDITION_INCREMENT | CONDITION_INCREMENT_KEEPING) {
-                let by = value.as_integer().ok_or_else(|| reader.expected("an integer to add"))?;
-                let keeps_deadline = tag == CONDITION_INCREMENT_KEEPING;
-                return Ok(DecodedWrite::Increment(key, Increment { by, ttl, keeps_deadline }));
-            }
-            Write::Put { key, value, ttl, condition: decode_condition_with_tag(reader, tag)? }
+            Write::Put { key, value, ttl, condition: decode_condition(reader)? }
         }
         WRITE_DELETE => {
             // A delete may require the key to have a certain version, but not to be absent.
@@ -308,8 +264,7 @@ fn decode_write(reader: &mut Reader) -> Decoded<DecodedWrite> {
         }
         WRITE_CHECK => Write::Check { key, condition: decode_condition(reader)? },
         _ => return Err(reader.expected("a write")),
-    };
-    Ok(DecodedWrite::Write(write))
+    })
 }
 
 fn encode_condition(writer: &mut Writer, condition: Condition) {
@@ -317,6 +272,8 @@ fn encode_condition(writer: &mut Writer, condition: Condition) {
         Condition::None => writer.byte(CONDITION_NONE),
         Condition::Absent => writer.byte(CONDITION_ABSENT),
         Condition::Version(Version::Unversioned) => writer.byte(CONDITION_UNVERSIONED),
+        _ if condition == Increment::condition(false) => writer.byte(CONDITION_INCREMENT),
+        _ if condition == Increment::condition(true) => writer.byte(CONDITION_INCREMENT_KEEPING),
         Condition::Version(version) => {
             writer.byte(CONDITION_VERSION);
             encode_version(writer, version);
@@ -325,15 +282,12 @@ fn encode_condition(writer: &mut Writer, condition: Condition) {
 }
 
 fn decode_condition(reader: &mut Reader) -> Decoded<Condition> {
-    let tag = reader.byte("a condition")?;
-    decode_condition_with_tag(reader, tag)
-}
-
-fn decode_condition_with_tag(reader: &mut Reader, tag: u8) -> Decoded<Condition> {
-    Ok(match tag {
+    Ok(match reader.byte("a condition")? {
         CONDITION_NONE => Condition::None,
         CONDITION_ABSENT => Condition::Absent,
         CONDITION_UNVERSIONED => Condition::Version(Version::Unversioned),
+        CONDITION_INCREMENT => Increment::condition(false),
+        CONDITION_INCREMENT_KEEPING => Increment::condition(true),
         CONDITION_VERSION => Condition::Version(decode_version(reader)?),
         _ => return Err(reader.expected("a condition")),
     })
@@ -350,11 +304,11 @@ fn decode_flag(reader: &mut Reader) -> Decoded<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::kv::SessionId;
+    use crate::core::kv::{QualifiedKey, SessionId};
     use crate::core::types::entry::Key;
     use crate::core::types::entry::Ttl;
     use crate::core::types::keyspace::Keyspace;
-    use crate::core::types::value::Value;
+    use crate::core::types::value::{Encoded, Value};
 
     fn key(name: &str) -> QualifiedKey {
         QualifiedKey::new(&Keyspace::new("app").unwrap(), &Key::new(name).unwrap())
@@ -369,6 +323,8 @@ mod tests {
         let version = Version::Numbered { epoch: 7, revision: 300 };
         vec![
             put(Condition::Version(version)),
+            put(Increment::condition(false)),
+            put(Increment::condition(true)),
             Write::Delete { key: key("d"), if_version: None },
             Write::Delete { key: key("e"), if_version: Some(version) },
             Write::Check { key: key("c"), condition: Condition::Absent },
@@ -385,14 +341,7 @@ mod tests {
         // `make_room` asks the store to remove expired entries first. We cover both of its values.
         let single_write = Action::Write { write: put(Condition::None), make_room: false };
         let transaction = Action::Transact { writes: each_kind_of_write(), make_room: true };
-        let increment = |keeps_deadline| Action::Increment {
-            key: key("n"),
-            increment: Increment { by: -300, ttl: Ttl::from_ms(500).unwrap(), keeps_deadline },
-            make_room: keeps_deadline,
-        };
         vec![
-            Command::new(increment(false)),
-            command_in_client_session(increment(true)),
             Command::new(single_write),
             command_in_client_session(transaction),
             Command::new(Action::Advance), // Advances the store's clock.

@@ -118,7 +118,7 @@ impl StateMachine {
         // Earlier releases removed shapes before the switch, so two copies of a write may differ in them.
         let writes_hash = self.switched_at.map(|switched_at| {
             let compares_shapes = session.session.index > switched_at;
-            WritesHash::new(action, compares_shapes)
+            WritesHash::new(action.writes(), compares_shapes)
         });
         match self.sessions.admit(index, session) {
             Admission::Execute => {
@@ -156,15 +156,15 @@ impl StateMachine {
         let expired_count = events.len();
 
         let result = match action {
+            Action::Write { .. } if let Some((key, increment)) = action.increment() => {
+                self.execute_increment(key, increment, &mut events)
+            }
             Action::Write { write, .. } => {
                 CommandResult::Written(self.execute_write(write, &mut events))
             }
             Action::Transact { writes, .. } => {
                 let results = writes.iter().map(|write| self.execute_write(write, &mut events));
                 CommandResult::Transacted(results.collect())
-            }
-            Action::Increment { key, increment, .. } => {
-                self.execute_increment(key, *increment, &mut events)
             }
             // This action only advances the clock, so that entries expire.
             Action::Advance => CommandResult::Advanced(expired_count),
@@ -184,7 +184,7 @@ impl StateMachine {
     /// hold.
     #[must_use]
     pub fn rejection(&self, action: &Action, now: UnixMillis) -> Option<Rejection> {
-        if let &Action::Increment { ref key, increment, .. } = action {
+        if let Some((key, increment)) = action.increment() {
             let entry = self.live_entry(key.as_bytes(), now)?;
             let reason = RejectionReason::Exists(entry.version());
             return sum(Some(entry), increment)
@@ -259,10 +259,9 @@ impl StateMachine {
                 increment.ttl.map(|it| self.log_time.after(self.counted_from_log_time(it).as_ms()))
             }
         };
-        let value = Encoded::of_integer(sum);
-        let version = self.next_version();
+        let (value, version) = (Encoded::of_integer(sum), self.next_version());
         self.put(key, Arc::new(Record::new(key, value, version, deadline)), events);
-        CommandResult::Incremented { sum, version, deadline }
+        CommandResult::incremented(WriteResult::Put { version, deadline }, sum)
     }
 
     /// Returns the version that all puts of the currently executing command share.
@@ -380,31 +379,24 @@ impl StateMachine {
     /// Returns true if a command would let the entries take more memory.
     #[cfg(feature = "raft")]
     pub(crate) fn grows_by(&self, command: &Command) -> bool {
-        let is_retry = command.session.is_some_and(|stamp| self.sessions.has_result(stamp));
-        let stored_bytes = |key| self.entries.get(key).map_or(0, Packed::data_bytes);
-        let grows = match &command.action {
-            Action::Increment { key, increment, .. } => {
-                self.bytes_after_increment(key, *increment) > stored_bytes(key)
-            }
-            action => {
-                let changes =
-                    action.writes().iter().filter(|it| !matches!(it, Write::Check { .. }));
-                action.put_bytes() > changes.map(Write::key).map(stored_bytes).sum()
-            }
-        };
-        grows && !is_retry
-    }
-
-    /// Returns the memory of the entry that an increment would write, or 0 if it would be rejected.
-    #[cfg(feature = "raft")]
-    fn bytes_after_increment(&self, key: &QualifiedKey, increment: Increment) -> u64 {
-        let counter = self.live_entry(key.as_bytes(), self.log_time);
-        let Some(sum) = sum(counter, increment) else { return 0 };
-        let expires = match counter {
-            Some(counter) if increment.keeps_deadline => counter.deadline().is_some(),
-            _ => increment.ttl.is_some(),
-        };
-        super::record::data_bytes(key.as_bytes().len(), Encoded::of_integer(sum).len(), expires)
+        let mut put_bytes = command.action.put_bytes();
+        if let Some((key, increment)) = command.action.increment()
+            && let Some(counter) = self.live_entry(key.as_bytes(), self.log_time)
+        {
+            let Some(sum) = sum(Some(counter), increment).map(Encoded::of_integer) else {
+                return false;
+            };
+            let expires = if increment.keeps_deadline {
+                counter.deadline().is_some()
+            } else {
+                increment.ttl.is_some()
+            };
+            put_bytes = super::record::data_bytes(key.as_bytes().len(), sum.len(), expires);
+        }
+        let writes = command.action.writes().iter().filter(|it| !matches!(it, Write::Check { .. }));
+        let replaced = writes.filter_map(|it| self.entries.get(it.key())).map(Packed::data_bytes);
+        put_bytes > replaced.sum()
+            && !command.session.is_some_and(|stamp| self.sessions.has_result(stamp))
     }
 
     /// Returns the number of client sessions.

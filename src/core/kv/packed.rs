@@ -3,7 +3,7 @@
 //! Separate allocations for key, record and value would take half as much memory again. A reader
 //! gets a copy of the value. That is too slow for a large value, which stays in a shared record.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use triomphe::ThinArc;
@@ -21,9 +21,9 @@ use crate::core::types::value::Encoded;
 /// Size of the largest value that is stored together with its key, in bytes.
 const PACKED_VALUE_BYTES_MAX: usize = 1_024;
 
-/// Encoded entry. Its header holds the record if the value is large.
+/// Encoded entry. Its header holds the record if the value is large, or if a reader borrows it.
 #[derive(Clone, Debug)]
-pub(super) struct Packed(ThinArc<Option<Arc<Record>>, u8>);
+pub(super) struct Packed(ThinArc<OnceLock<Arc<Record>>, u8>);
 
 /// Parts of an entry. The value is empty if it is too large to pack; no encoded value is empty.
 struct Fields<'a> {
@@ -48,7 +48,8 @@ impl Packed {
         writer.bytes(value);
         encode_version(&mut writer, record.version);
         writer.optional(record.deadline.map(|deadline| deadline.0));
-        Self(ThinArc::from_header_and_slice(is_large.then_some(record), writer.as_slice()))
+        let header = if is_large { OnceLock::from(record) } else { OnceLock::new() };
+        Self(ThinArc::from_header_and_slice(header, writer.as_slice()))
     }
 
     /// Copies an entry out of a snapshot, so that the snapshot can be freed.
@@ -56,7 +57,7 @@ impl Packed {
         if exceeds!(record.value.len(), PACKED_VALUE_BYTES_MAX) {
             return Self::new(key, Arc::new(record.clone().with_copied_value()));
         }
-        Self(ThinArc::from_header_and_slice(None, encoded))
+        Self(ThinArc::from_header_and_slice(OnceLock::new(), encoded))
     }
 
     pub fn key_bytes(&self) -> &[u8] {
@@ -85,7 +86,7 @@ impl Packed {
 
     pub fn unpack(&self) -> Unpacked {
         let Fields { value, version, deadline } = self.fields();
-        let value = match self.large_record() {
+        let value = match self.0.header.header.get() {
             Some(record) => record.value.clone(),
             None => Encoded::from_checked(Bytes::copy_from_slice(value)),
         };
@@ -104,14 +105,19 @@ impl Packed {
     }
 
     pub fn record(&self) -> Arc<Record> {
-        self.large_record().cloned().unwrap_or_else(|| {
+        self.0.header.header.get().cloned().unwrap_or_else(|| {
             let Unpacked { value, version, deadline } = self.unpack();
             Arc::new(Record { value, version, deadline, hash: self.hash() })
         })
     }
 
+    /// Returns the record, and keeps it for as long as the entry exists.
+    pub fn kept_record(&self) -> &Arc<Record> {
+        self.0.header.header.get_or_init(|| self.record())
+    }
+
     pub fn hash(&self) -> Digest {
-        if let Some(record) = self.large_record() {
+        if let Some(record) = self.0.header.header.get() {
             return record.hash();
         }
         let Fields { value, version, deadline } = self.fields();
@@ -131,12 +137,12 @@ impl Packed {
 
     pub fn data_bytes(&self) -> u64 {
         let Fields { value, deadline, .. } = self.fields();
-        let value_bytes = self.large_record().map_or(value.len(), |it| it.value.len());
+        let value_bytes = self.0.header.header.get().map_or(value.len(), |it| it.value.len());
         data_bytes(self.key_bytes().len(), value_bytes, deadline.is_some())
     }
 
     fn large_record(&self) -> Option<&Arc<Record>> {
-        self.0.header.header.as_ref()
+        self.0.header.header.get().filter(|_| self.fields().value.is_empty())
     }
 
     fn fields(&self) -> Fields<'_> {

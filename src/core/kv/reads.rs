@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::command::{Action, Write};
+use super::command::Write;
 use super::history::RevisionChange;
 use super::key::{KeyRef, QualifiedKey};
 use super::machine::StateMachine;
@@ -31,7 +31,7 @@ pub enum FreeSpace {
     Enough,
     /// The store has room for the writes only if it first removes expired entries.
     ///
-    /// To have them removed, call [`Action::making_room`] before
+    /// To have them removed, call [`Action::making_room`](super::Action::making_room) before
     /// writing.
     AfterRemovals,
     /// The store has no free space for the writes, even if it removes expired entries.
@@ -53,6 +53,14 @@ impl StateMachine {
     #[must_use]
     pub fn record(&self, key: KeyRef<'_>, now: UnixMillis) -> Option<Arc<Record>> {
         self.live_entry(&key.to_bytes(), now).map(Packed::record)
+    }
+
+    /// Borrows what [`StateMachine::record`] returns.
+    ///
+    /// The entry keeps that record until its key changes, which doubles the memory of a small entry.
+    #[must_use]
+    pub fn get(&self, key: KeyRef<'_>, now: UnixMillis) -> Option<&Arc<Record>> {
+        self.live_entry(&key.to_bytes(), now).map(Packed::kept_record)
     }
 
     /// Returns one page of the unexpired entries of a keyspace, in key order.
@@ -159,12 +167,12 @@ impl StateMachine {
             || expired.map(Packed::data_bytes).sum::<u64>() >= bytes
     }
 
-    /// Checks whether there is enough free space for an action, given a capacity of `entries_max`
+    /// Checks whether there is enough free space for `writes`, given a capacity of `entries_max`
     /// entries.
     #[must_use]
     pub fn free_space_for(
         &self,
-        action: &Action,
+        writes: &[Write],
         entries_max: usize,
         now: UnixMillis,
     ) -> FreeSpace {
@@ -172,7 +180,7 @@ impl StateMachine {
         let now = now.max(self.log_time);
 
         // The writes fit if they add no key, or if the store stays within its limit.
-        let KeyCounts { added, deleted } = self.count_added_and_deleted_keys(action, now);
+        let KeyCounts { added, deleted } = self.count_added_and_deleted_keys(writes, now);
         let entries_after_writes = (self.entries.len() + added).saturating_sub(deleted);
         if added == 0 || entries_after_writes <= entries_max {
             return FreeSpace::Enough;
@@ -180,19 +188,16 @@ impl StateMachine {
 
         // Expired entries take up space until they are removed, so removing them may make room.
         let excess_entries = entries_after_writes - entries_max;
-        if self.can_free_by_removing_expired(excess_entries, action.writes(), now) {
+        if self.can_free_by_removing_expired(excess_entries, writes, now) {
             FreeSpace::AfterRemovals
         } else {
             FreeSpace::None
         }
     }
 
-    fn count_added_and_deleted_keys(&self, action: &Action, now: UnixMillis) -> KeyCounts {
-        if let Action::Increment { key, .. } = action {
-            return KeyCounts { added: usize::from(self.entries.get(key).is_none()), deleted: 0 };
-        }
+    fn count_added_and_deleted_keys(&self, writes: &[Write], now: UnixMillis) -> KeyCounts {
         let mut counts = KeyCounts { added: 0, deleted: 0 };
-        for write in action.writes() {
+        for write in writes {
             match (write, self.entries.get(write.key())) {
                 // Overwriting a record takes no extra space, even if the record has expired.
                 (Write::Put { .. }, None) => counts.added += 1,

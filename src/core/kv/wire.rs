@@ -18,7 +18,7 @@
 //!     session opened  epoch: fixed, index
 //!     rejected         which write: optional, reason: byte (exists, absent, other version, session
 //!                     expired, sequence too low, too high), of the first and the third a version
-//!     incremented     in format version 4: write result of a put, sum: signed
+//!     incremented     in format version 4: write result, sum: signed
 //! ```
 //!
 //! These parts have no format version of their own. The snapshot or message that contains them has one.
@@ -31,7 +31,7 @@ use super::key::QualifiedKey;
 use super::record::Record;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::codec::{DecodeError, Reader, Writer};
-use crate::core::types::entry::{Deadline, EventKind, Ttl, Version};
+use crate::core::types::entry::{EventKind, Ttl, Version};
 use crate::core::types::value::Encoded;
 
 /// Format version of the first release, in which each cluster is founded.
@@ -100,38 +100,30 @@ pub(crate) fn decode_value(reader: &mut Reader) -> Decoded<Encoded> {
 
 pub(crate) fn encode_ttl(writer: &mut Writer, ttl: Option<Ttl>) {
     let Some(ttl) = ttl else { return writer.byte(TTL_NONE) };
-    writer.byte(match ttl.rule() {
-        Deadline::AfterWrite => TTL_PLAIN,
-        Deadline::At(_) => TTL_WITH_DEADLINE,
-        Deadline::Kept(_) => TTL_WITH_KEPT_DEADLINE,
+    writer.byte(match ttl.deadline() {
+        None => TTL_PLAIN,
+        Some(_) if ttl.is_kept() => TTL_WITH_KEPT_DEADLINE,
+        Some(_) => TTL_WITH_DEADLINE,
     });
     writer.unsigned(ttl.as_ms());
-    if let Some(deadline) = ttl.deadline() {
-        writer.unsigned(deadline.0);
-    }
+    ttl.deadline().inspect(|deadline| writer.unsigned(deadline.0));
 }
 
 pub(crate) fn decode_ttl(reader: &mut Reader) -> Decoded<Option<Ttl>> {
     let kind = reader.byte("a ttl")?;
-    if kind == TTL_NONE {
-        return Ok(None);
-    }
-    let Ok(Some(ttl)) = Ttl::from_ms(reader.unsigned("a ttl")?) else {
-        return Err(reader.expected("a ttl"));
-    };
-    let rule = match kind {
-        TTL_PLAIN => Deadline::AfterWrite,
-        TTL_WITH_DEADLINE => Deadline::At(decode_deadline(reader)?),
-        TTL_WITH_KEPT_DEADLINE => Deadline::Kept(decode_deadline(reader)?),
+    let has_deadline = match kind {
+        TTL_NONE => return Ok(None),
+        TTL_PLAIN => false,
+        TTL_WITH_DEADLINE | TTL_WITH_KEPT_DEADLINE => true,
         _ => return Err(reader.expected("a ttl")),
     };
-    Ok(Some(ttl.with_rule(rule)))
-}
-
-fn decode_deadline(reader: &mut Reader) -> Decoded<UnixMillis> {
-    match reader.unsigned("a deadline")? {
-        0 => Err(reader.expected("a deadline")),
-        ms => Ok(UnixMillis(ms)),
+    let ttl = Ttl::from_ms(reader.unsigned("a ttl")?);
+    match (ttl, has_deadline.then(|| reader.unsigned("a deadline")).transpose()?) {
+        (Ok(Some(ttl)), ms @ (None | Some(1..))) => {
+            let ttl = ttl.with_deadline(ms.map(UnixMillis));
+            Ok(Some(if kind == TTL_WITH_KEPT_DEADLINE { ttl.kept() } else { ttl }))
+        }
+        _ => Err(reader.expected("a ttl")),
     }
 }
 
@@ -247,9 +239,9 @@ pub fn encode_result(writer: &mut Writer, result: &CommandResult) {
             writer.byte(RESULT_WRITTEN);
             encode_write_result(writer, *write_result);
         }
-        &CommandResult::Incremented { sum, version, deadline } => {
+        CommandResult::Transacted(_) if let Some((put, sum)) = result.sum() => {
             writer.byte(RESULT_INCREMENTED);
-            encode_write_result(writer, WriteResult::Put { version, deadline });
+            encode_write_result(writer, put);
             writer.signed(sum);
         }
         CommandResult::Transacted(write_results) => {
@@ -282,12 +274,13 @@ pub fn encode_result(writer: &mut Writer, result: &CommandResult) {
 pub fn decode_result(reader: &mut Reader) -> Decoded<CommandResult> {
     Ok(match reader.byte("a reply")? {
         RESULT_WRITTEN => CommandResult::Written(decode_write_result(reader)?),
-        RESULT_TRANSACTED => CommandResult::Transacted(decode_write_results(reader)?),
+        RESULT_TRANSACTED => match CommandResult::Transacted(decode_write_results(reader)?) {
+            // The revision 0 would turn the result into that of an increment.
+            result if result.sum().is_some() => return Err(reader.expected("a revision above 0")),
+            result => result,
+        },
         RESULT_INCREMENTED => {
-            let WriteResult::Put { version, deadline } = decode_write_result(reader)? else {
-                return Err(reader.expected("the result of a put"));
-            };
-            CommandResult::Incremented { sum: reader.signed("a sum")?, version, deadline }
+            CommandResult::incremented(decode_write_result(reader)?, reader.signed("a sum")?)
         }
         RESULT_ADVANCED => CommandResult::Advanced(decode_usize(reader)?),
         RESULT_SESSION_OPENED => CommandResult::SessionOpened(decode_session_id(reader)?),

@@ -5,10 +5,10 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::command::{Action, Write};
+use super::command::Write;
 use super::log_entry::{encode_write, encoded_len_hint};
 use crate::core::types::codec::Writer;
-use crate::core::types::entry::{Condition, Deadline, Version};
+use crate::core::types::entry::{Condition, Version};
 
 /// Hash of the writes of a command.
 ///
@@ -19,23 +19,17 @@ pub(super) struct WritesHash(pub u64);
 const VERSIONS_HALF: u64 = u32::MAX as u64;
 
 impl WritesHash {
-    pub fn new(action: &Action, with_shapes: bool) -> Self {
-        // One copy of a write may have passed a leader of 0.1.3 before its switch. That leader
-        // declines an increment and removes a deadline, and the copies must still be the same write.
-        let declined = match action {
-            Action::Increment { key, increment, .. } => {
-                Some(Write::declined_increment(key, *increment))
-            }
-            _ => None,
-        };
-        let mut rest = Writer::with_capacity(encoded_len_hint(action));
-        let mut versions = 0_u64;
-        for mut write in action.writes().iter().cloned().chain(declined) {
+    pub fn new(writes: &[Write], with_shapes: bool) -> Self {
+        let (mut rest, mut versions) = (Writer::with_capacity(encoded_len_hint(writes)), 0_u64);
+        for write in writes {
+            let mut write = write.clone();
             if !with_shapes && let Write::Put { value, .. } = &mut write {
                 *value = value.without_shape();
             }
+            // One copy of a write may have passed a leader of 0.1.3 before its switch, which declines an increment and removes a deadline.
+            write.decline_increment();
             if let Write::Put { ttl: Some(ttl), .. } = &mut write {
-                *ttl = ttl.with_rule(Deadline::AfterWrite);
+                *ttl = ttl.with_deadline(None);
             }
             if let Write::Put { condition: Condition::Version(version), .. }
             | Write::Check { condition: Condition::Version(version), .. }

@@ -8,7 +8,6 @@ use bytes::Bytes;
 
 use crate::core::types::clock::{UnixMillis, milliseconds_of};
 use crate::core::types::error::{Error, Result};
-use crate::core::types::hex;
 use crate::core::types::limits::{KV_PAGE_KEYS_DEFAULT, KV_PAGE_KEYS_MAX};
 
 /// First character of the text of every [`Cursor`].
@@ -197,10 +196,7 @@ impl Cursor {
         if text.is_empty() {
             return Ok(None);
         }
-        // A cursor has exactly one spelling.
-        let digits = text.strip_prefix(CURSOR_PREFIX.as_bytes());
-        let digits = digits.filter(|digits| !digits.iter().any(u8::is_ascii_uppercase));
-        match digits.and_then(hex::decode) {
+        match text.strip_prefix(CURSOR_PREFIX.as_bytes()).and_then(from_hex) {
             Some(name) => Ok(Some(Self(name.into()))),
             None => Err(Error::invalid(
                 "cursor was not returned by list: pass it on unchanged, or leave it out",
@@ -215,7 +211,8 @@ impl Cursor {
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{CURSOR_PREFIX}{}", hex::encode(&self.0))
+        f.write_str(CURSOR_PREFIX)?;
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
 
@@ -223,6 +220,20 @@ impl fmt::Debug for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
+}
+
+/// Parses an even number of lowercase hexadecimal digits. Returns None for any other text.
+fn from_hex(digits: &[u8]) -> Option<Vec<u8>> {
+    let digit = |byte: u8| match byte {
+        b'0'..=b'9' => Some(byte - b'0'),
+        b'a'..=b'f' => Some(byte - b'a' + 10),
+        _ => None,
+    };
+    let (pairs, rest) = digits.as_chunks::<2>();
+    if !rest.is_empty() {
+        return None;
+    }
+    pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect()
 }
 
 #[cfg(test)]

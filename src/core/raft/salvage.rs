@@ -13,8 +13,8 @@ use super::recovery::{apply_entry, command_bytes, may_involve_other_members};
 use super::state::{FIRST_INDEX, SnapshotState};
 use super::{ClusterId, Identity, Member, RaftId, StartError};
 use crate::core::kv::{
-    Action, Command, DamagedSnapshot, FIRST_FORMAT, LogEntry, QualifiedKey, SHAPES_FORMAT,
-    StateMachine, Write,
+    Command, DamagedSnapshot, FIRST_FORMAT, LogEntry, QualifiedKey, SHAPES_FORMAT, StateMachine,
+    Write,
 };
 use crate::core::storage::salvage::Report;
 use crate::core::storage::{Recovered, StoredEntry};
@@ -122,12 +122,7 @@ impl SalvagedMachine {
             let LogEntry { stamp, command } = LogEntry::decode(bytes).map_err(StartError::new)?;
             let is_retry = command.session.is_some_and(|it| !seen.insert((it.session, it.seq)));
             let writes = command.action.writes();
-            if entry.index <= applied || is_retry || command.action.keys().next().is_none() {
-                continue;
-            }
-            // A sum, like a condition, depends on the writes that may be lost.
-            if let Action::Increment { key, .. } = &command.action {
-                self.undecided.insert(key.clone());
+            if entry.index <= applied || is_retry || writes.is_empty() {
                 continue;
             }
             if writes.iter().any(|write| write.condition() != Condition::None) {
@@ -163,7 +158,7 @@ fn epoch_of_empty_start(
         let Some(bytes) = command_bytes(entry) else { continue };
         has_first_switch |= LogEntry::switches_to(&bytes) == Some(SHAPES_FORMAT);
         let command = LogEntry::decode(bytes).ok()?.command;
-        if matches!(command.action, Action::Increment { .. }) && !has_first_switch {
+        if command.action.increment().is_some() && !has_first_switch {
             return None;
         }
         if let Some(stamp) = command.session {

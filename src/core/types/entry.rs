@@ -124,6 +124,13 @@ pub enum Version {
 pub struct StampVersion([u8; 23]);
 
 impl StampVersion {
+    /// Returns a version from the end of time, which no write gets.
+    pub(super) const fn reserved(number: u8) -> Self {
+        let mut bytes = [u8::MAX; 23];
+        bytes[22] = number;
+        Self(bytes)
+    }
+
     /// Creates the version of a write that `member` made at `time`, in its start number
     /// `incarnation`.
     #[must_use]
@@ -234,25 +241,17 @@ impl fmt::Debug for Version {
 /// It counts from the write, unless it has a [deadline](Ttl::until).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ttl {
+    /// Milliseconds, and the bit `KEPT`. A field for that bit would enlarge every write.
     ms: NonZeroU64,
-    deadline: Deadline,
+    deadline: Option<NonZeroU64>,
 }
 
-/// The way in which a write gets its deadline.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Deadline {
-    /// The milliseconds of the time to live count from the write.
-    AfterWrite,
-    /// The entry expires at this time, however long the write takes.
-    At(UnixMillis),
-    /// The put keeps the deadline of the entry whose version it requires. The client has read this one.
-    Kept(UnixMillis),
-}
+const KEPT: u64 = 1 << 63;
 
 impl fmt::Debug for Ttl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.deadline() {
-            Some(deadline) => write!(f, "Ttl({}, until {})", self.ms, deadline.0),
+        match self.deadline {
+            Some(deadline) => write!(f, "Ttl({}, until {deadline})", self.as_ms()),
             None => write!(f, "Ttl({})", self.ms),
         }
     }
@@ -296,28 +295,25 @@ impl Ttl {
         if milliseconds > TTL_MS_MAX {
             return Err(Self::too_long(&format!("{milliseconds} ms")));
         }
-        Ok(NonZeroU64::new(milliseconds).map(|ms| Self { ms, deadline: Deadline::AfterWrite }))
+        Ok(NonZeroU64::new(milliseconds).map(|ms| Self { ms, deadline: None }))
     }
 
     /// Creates a time to live that ends at a time of day, however long the write takes.
     ///
     /// An entry lives for at least 1 ms and at most [`TTL_MS_MAX`], even if that passes the deadline
-    /// or falls short of it. A store that knows no deadlines counts the time that is left at `now`
-    /// from the write.
+    /// or falls short of it. A store that knows no deadlines, such as a cluster with an older
+    /// member, counts the time that is left at `now` from the write.
     #[must_use]
     pub fn until(deadline: UnixMillis, now: UnixMillis) -> Self {
+        let at_least_one = |ms| NonZeroU64::new(ms).unwrap_or(NonZeroU64::MIN);
         let left_ms = deadline.0.saturating_sub(now.0).min(TTL_MS_MAX);
-        let ms = NonZeroU64::new(left_ms).unwrap_or(NonZeroU64::MIN);
-        Self { ms, deadline: Deadline::AfterWrite }.with_rule(Deadline::At(deadline))
+        Self { ms: at_least_one(left_ms), deadline: Some(at_least_one(deadline.0)) }
     }
 
     /// Returns the deadline that was passed to [`Ttl::until`], if any.
     #[must_use]
-    pub const fn deadline(self) -> Option<UnixMillis> {
-        match self.deadline {
-            Deadline::AfterWrite => None,
-            Deadline::At(deadline) | Deadline::Kept(deadline) => Some(deadline),
-        }
+    pub fn deadline(self) -> Option<UnixMillis> {
+        self.deadline.map(|ms| UnixMillis(ms.get()))
     }
 
     /// Returns the milliseconds that an entry lives if it is written at this time of day.
@@ -325,24 +321,25 @@ impl Ttl {
         self.deadline().map_or(self, |deadline| Self::until(deadline, now)).as_ms()
     }
 
-    /// Returns the way in which the write gets its deadline.
-    pub(crate) const fn rule(self) -> Deadline {
-        self.deadline
+    /// Replaces the deadline by one that is not [kept](Self::kept).
+    pub(crate) fn with_deadline(self, deadline: Option<UnixMillis>) -> Self {
+        let ms = NonZeroU64::new(self.as_ms()).expect("a time to live is positive");
+        Self { ms, deadline: deadline.and_then(|it| NonZeroU64::new(it.0)) }
     }
 
-    /// Replaces the way in which the write gets its deadline.
-    pub(crate) fn with_rule(self, mut deadline: Deadline) -> Self {
-        // The encoding has no deadline 0, and 1 has passed just as well.
-        if let Deadline::At(time) | Deadline::Kept(time) = &mut deadline {
-            time.0 = time.0.max(1);
-        }
-        Self { deadline, ..self }
+    /// Marks the deadline as that of the entry which the put replaces, on the condition of its version.
+    pub(crate) fn kept(self) -> Self {
+        Self { ms: self.ms | KEPT, ..self }
+    }
+
+    pub(crate) const fn is_kept(self) -> bool {
+        self.ms.get() & KEPT != 0
     }
 
     /// Returns the number of milliseconds.
     #[must_use]
     pub const fn as_ms(self) -> u64 {
-        self.ms.get()
+        self.ms.get() & !KEPT
     }
 
     fn too_long(actual: &str) -> Error {

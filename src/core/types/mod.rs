@@ -15,14 +15,13 @@ mod error_cause;
 pub mod fault_errors;
 #[cfg(feature = "store")]
 pub(crate) mod footprint;
-pub(crate) mod hex;
 pub mod hlc;
 pub(crate) mod increment;
 pub(crate) mod invariant;
 pub mod keyspace;
 pub mod limits;
 #[cfg(any(feature = "explain", feature = "node"))]
-#[doc(hidden)]
-pub mod quote;
+#[cfg_attr(not(feature = "node"), allow(dead_code))]
+pub(crate) mod quote;
 pub mod value;
 pub(crate) mod value_types;

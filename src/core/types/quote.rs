@@ -8,6 +8,7 @@ const DEL: char = '\x7f';
 /// Escapes control characters and invalid UTF-8, so that the bytes are safe to print on a terminal.
 ///
 /// Newlines and tabs stay. If the input is valid JSON, so is the result.
+#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the command line uses it"))]
 pub fn visible(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {

@@ -129,7 +129,7 @@ pub trait NodeObserver: Send + Sync {
     /// Reports what the Raft node has done for one input.
     #[cfg(simulated)]
     #[doc(hidden)]
-    fn raft_steps(&self, _cluster: raft::ClusterId, _steps: &[raft::steps::Step]) {}
+    fn raft_events(&self, _cluster: raft::ClusterId, _events: &[raft::steps::Event]) {}
 
     /// Returns true if the simulated network carries messages to an address, false to drop them.
     fn carries(&self, _address: &str) -> bool {

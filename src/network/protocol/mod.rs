@@ -90,12 +90,10 @@ fn rejection_reason(command: &Command) -> Option<String> {
         Action::Advance => Some("only the leader advances the log time".to_owned()),
 
         // Every write needs a stamp, and a transaction must also pass checks of its own.
-        Action::Write { .. } | Action::Transact { .. } | Action::Increment { .. }
-            if !has_session_stamp =>
-        {
+        Action::Write { .. } | Action::Transact { .. } if !has_session_stamp => {
             Some("a write needs the stamp of a client session".to_owned())
         }
-        Action::Write { .. } | Action::Increment { .. } => None,
+        Action::Write { .. } => None,
         Action::Transact { writes, .. } => transaction_rejection(writes),
     }
 }

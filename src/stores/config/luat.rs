@@ -82,9 +82,9 @@ fn read(file: &Path) -> Result<Option<String>> {
         return Err(Error::invalid(format!("{} has more than {limit} bytes", file.display()))
             .with_detail("limit", limit));
     }
-    source::decode(&source::name(file), &bytes)
+    String::from_utf8(bytes)
         .map(Some)
-        .map_err(|problem| into_error(vec![problem]))
+        .map_err(|error| into_error(vec![source::not_utf8(&source::name(file), &error)]))
 }
 
 /// Parses the text of a `luat.toml`, and returns its setting `routing.data_dir`, or None if that is not set.

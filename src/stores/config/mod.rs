@@ -40,7 +40,6 @@ mod postgres;
 mod problem;
 mod raft_store;
 mod references;
-mod size;
 mod source;
 #[cfg(feature = "sql")]
 mod sql;
@@ -71,8 +70,6 @@ pub use load::{Config, LoadOptions};
 #[cfg(feature = "sql")]
 pub use luat::LuatProject;
 pub use raft_store::RaftStoreOptions;
-#[cfg(feature = "cli")]
-pub(crate) use size::parse_size;
 #[cfg(feature = "sql")]
 pub use sql::SqlStoreEntry;
 pub(crate) use suggest::did_you_mean;

@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::problem::{Origin, Problem};
-use crate::adapters::text;
 use crate::core::types::limits::{
     CONFIG_FILE_BYTES_MAX, CONFIG_FILES_MAX, CONFIG_FOLDER_DEPTH_MAX,
 };
@@ -111,15 +110,17 @@ fn read_file(path: &Path) -> Result<Source, Problem> {
         return Err(problem(path, message).with_limit(CONFIG_FILE_BYTES_MAX));
     }
     let file = name(path);
-    let text = decode(&file, &bytes)?;
+    let text = String::from_utf8(bytes).map_err(|error| not_utf8(&file, &error))?;
     let folder = path.parent().unwrap_or(Path::new(""));
     Ok(Source::new(file, folder, text))
 }
 
-/// Returns the text of a file, or a problem that points to the first place where it is no text.
-pub(super) fn decode(file: &Arc<str>, bytes: &[u8]) -> Result<String, Problem> {
-    text::decode(bytes)
-        .map_err(|error| Problem::new(Origin::at_byte(file, &error.before), error.problem))
+/// Returns the problem for a file that is not UTF-8. The problem points to the first invalid byte.
+pub(super) fn not_utf8(file: &Arc<str>, error: &std::string::FromUtf8Error) -> Problem {
+    let (valid, rest) = error.as_bytes().split_at(error.utf8_error().valid_up_to());
+    let before = std::str::from_utf8(valid).expect("valid up to here");
+    let message = format!("the byte 0x{:02X} is not UTF-8; save the file as UTF-8", rest[0]);
+    Problem::new(Origin::at_byte(file, before), message)
 }
 
 fn unreadable(path: &Path, error: &io::Error, remedy: &str) -> Problem {

@@ -7,7 +7,7 @@ use super::resources::not_a_store_error;
 use super::{collect_policies, lock_context_for, lone_folder, unknown_store_error};
 use crate::adapters::sql::schema::TableNames;
 use crate::adapters::sql::sqlite::{SqliteFile, SqliteOptions};
-use crate::core::explore::{Kind, Likeness, StoreModel};
+use crate::core::explore::{Kind, StoreModel};
 use crate::core::policy::{Actor, Permission, Policies, Rights, Subject};
 use crate::core::types::error::Result;
 use crate::core::types::keyspace::Keyspace;
@@ -92,8 +92,7 @@ impl ExploredEngine {
         let within = |home: String| format!("{home} {} {place}", info.backend);
         let model = StoreModel {
             places: homes.into_iter().map(within).collect(),
-            likeness: likeness
-                .map(|text| Likeness { common_text: within(text), engine: self.name.clone() }),
+            likeness: likeness.map(|text| (within(text), self.name.clone())),
             id: id.to_owned(),
             kind,
             is_for_kv: self.config.kv().is_some_and(|kv| kv.store().as_str() == id),

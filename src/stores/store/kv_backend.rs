@@ -28,7 +28,6 @@ use crate::core::kv_api::{Backend, BackendFuture, Batch, Range, Record, Row};
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{Entry, Key, ListQuery, Page, Ttl};
 use crate::core::types::error::{Error, Result};
-use crate::core::types::hex;
 use crate::core::types::value::{Table, Value};
 
 // Fields of the table that holds a record.
@@ -153,7 +152,8 @@ impl Backend for StoreBackend {
 
 /// Returns the prefix of all store keys that belong to a namespace.
 fn namespace_prefix(namespace: &[u8]) -> String {
-    hex::encode(namespace) + "/"
+    let digits: String = namespace.iter().map(|byte| format!("{byte:02x}")).collect();
+    digits + "/"
 }
 
 /// Joins a namespace and a key into one key for the store. Returns an error if the result is not a

@@ -19,9 +19,9 @@ use async_trait::async_trait;
 
 use super::backlog::Backlog;
 use super::state_machine::{
-    entry_from_increment_reply, entry_from_put_reply, list_readable, opened_session,
-    rejection_error, repeatable_transaction_results, to_entry, to_put_write, to_transaction,
-    unexpected_reply, was_deleted,
+    entry_from_put_reply, list_readable, opened_session, rejection_error,
+    repeatable_transaction_results, to_entry, to_put_write, to_transaction, unexpected_reply,
+    was_deleted,
 };
 use super::wall_time::WithDeadlines as _;
 use super::watch::{ChangeSource, NextChange};
@@ -34,13 +34,11 @@ use crate::core::kv::{
 };
 use crate::core::policy::Rights;
 use crate::core::types::clock::{Clock, UnixMillis};
-use crate::core::types::entry::Deadline;
 use crate::core::types::entry::{
     Change, Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, ReadPurpose,
     Version,
 };
 use crate::core::types::error::{Error, Result};
-use crate::core::types::increment::Increment;
 use crate::core::types::keyspace::Keyspace;
 use crate::core::types::limits::{MEMORY_ENTRIES_DEFAULT, RAFT_LAG_TOLERANCE_MS};
 use crate::core::types::value::Value;
@@ -228,15 +226,17 @@ impl MemoryStore {
         let mut machine = self.write_lock()?;
         let now = self.clock.now();
         // This store keeps the lag outside its state machine.
-        for proposed in command.action.proposed_ttls() {
-            let Some(deadline) = proposed.ttl.deadline() else { continue };
-            let lag_ms = self.lag_ms();
-            let converted = UnixMillis(deadline.0.saturating_sub_signed(lag_ms));
-            let logged = machine.kept_deadline(&proposed, lag_ms).unwrap_or(converted);
-            *proposed.ttl = proposed.ttl.with_rule(Deadline::At(logged));
+        for write in command.action.writes_mut() {
+            if let Write::Put { ttl: Some(ttl), .. } = write
+                && let Some(deadline) = ttl.deadline()
+            {
+                let lag_ms = self.lag_ms();
+                let converted = UnixMillis(deadline.0.saturating_sub_signed(lag_ms));
+                write.set_deadline(machine.kept_deadline(write, lag_ms).unwrap_or(converted));
+            }
         }
 
-        match machine.free_space_for(&command.action, self.entries_max, now) {
+        match machine.free_space_for(command.action.writes(), self.entries_max, now) {
             FreeSpace::Enough => {}
             // Tell the action to make room by removing expired entries first.
             FreeSpace::AfterRemovals => command.action = command.action.making_room(),
@@ -332,13 +332,6 @@ impl Store for MemoryStore {
         let write = to_put_write(&self.keyspace, &key, &value, options)?;
         let reply = self.execute(Action::Write { write, make_room: false })?;
         entry_from_put_reply(key, value, reply)
-    }
-
-    async fn increment(&self, key: &Key, increment: Increment) -> Result<Entry> {
-        let counter = QualifiedKey::new(&self.keyspace, key);
-        let reply =
-            self.execute(Action::Increment { key: counter, increment, make_room: false })?;
-        entry_from_increment_reply(key.clone(), reply)
     }
 
     async fn delete(&self, key: &Key, if_version: Option<Version>) -> Result<bool> {

@@ -68,7 +68,6 @@ use crate::core::types::entry::{
     Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, ReadPurpose, Version,
 };
 use crate::core::types::error::{Error, Result};
-use crate::core::types::increment::Increment;
 use crate::core::types::value::Value;
 
 pub use clock::{RawWallClock, SystemClock, WallClock};
@@ -191,19 +190,10 @@ pub trait Store: Send + Sync {
         Err(unsupported(self.info().backend, "sessions"))
     }
 
-    /// Returns true if the store has [`Store::increment`]. Otherwise an increment is a read and a conditional put.
+    /// Returns true if [`Store::put`] takes an increment, and returns the entry with the sum.
+    #[doc(hidden)]
     fn can_increment(&self) -> bool {
         false
-    }
-
-    /// Adds to the integer of a key in one step, and returns the entry with the sum.
-    ///
-    /// # Errors
-    /// The error of a failed condition if the store declines, as for a value that is no integer. The
-    /// caller then reads and puts, and so finds the cause.
-    async fn increment(&self, key: &Key, increment: Increment) -> Result<Entry> {
-        let _ = (key, increment);
-        Err(unsupported(self.info().backend, "increments"))
     }
 
     /// Returns the time of day by which entries expire, or None if that is the clock of this process.

@@ -18,9 +18,9 @@ use super::paging::{list_remotely, page_from};
 use super::read_ahead::ReadAhead;
 use super::scan::MachineScan;
 use super::state_machine::{
-    entry_from_increment_reply, entry_from_put_reply, list_readable, opened_session,
-    rejection_error, repeatable_transaction_results, to_operation_result, to_put_write,
-    to_transaction, transaction_results, unexpected_reply, was_deleted,
+    entry_from_put_reply, list_readable, opened_session, rejection_error,
+    repeatable_transaction_results, to_operation_result, to_put_write, to_transaction,
+    transaction_results, unexpected_reply, was_deleted,
 };
 use super::wall_time::WithDeadlines;
 use super::watch::{ChangeSource, NextChange};
@@ -38,7 +38,6 @@ use crate::core::types::entry::{
     ReadPurpose, Version,
 };
 use crate::core::types::error::{Cause, Error, Outcome, Result};
-use crate::core::types::increment::Increment;
 use crate::core::types::keyspace::Keyspace;
 use crate::core::types::value::Value;
 use crate::network::client::{Client, ClientWatch, RemoteMoment, RemotePages, ScannedPage};
@@ -113,15 +112,14 @@ impl RaftStore {
     fn check_access_to_writes(&self, action: &Action, rights: &Rights) -> Result<()> {
         // Several stores share the cluster, each with its own keyspace. A caller must not be able
         // to write to another store's keyspace through this store.
-        if action.keys().any(|key| key.keyspace() != self.keyspace.as_str()) {
-            return Err(write_of_other_store_error());
+        for write in action.writes() {
+            let belongs_to_this_store = write.key().keyspace() == self.keyspace.as_str();
+            if !belongs_to_this_store {
+                return Err(write_of_other_store_error());
+            }
+            check_permissions(write, rights)?;
         }
-        if let Action::Increment { key, .. } = action {
-            // The sum reveals the value of the counter.
-            rights.check(Permission::KeySet, Subject::Key(key.key()))?;
-            rights.check(Permission::KeyGet, Subject::Key(key.key()))?;
-        }
-        action.writes().iter().try_for_each(|write| check_permissions(write, rights))
+        Ok(())
     }
 
     /// Fetches one page of entries from a remote node, without filtering them by the caller's
@@ -218,12 +216,6 @@ impl Store for RaftStore {
         let write = to_put_write(&self.keyspace, &key, &value, options)?;
         let reply = self.execute(&Action::Write { write, make_room: false }).await?;
         entry_from_put_reply(key, value, reply)
-    }
-
-    async fn increment(&self, key: &Key, increment: Increment) -> Result<Entry> {
-        let action =
-            Action::Increment { key: self.qualified_key(key), increment, make_room: false };
-        entry_from_increment_reply(key.clone(), self.execute(&action).await?)
     }
 
     async fn delete(&self, key: &Key, if_version: Option<Version>) -> Result<bool> {
@@ -359,8 +351,8 @@ pub(super) fn to_resolved_write(
         (Action::Write { write, .. }, CommandResult::Written(result)) => {
             to_resolved_put_or_delete(write, result)
         }
-        (Action::Increment { key, .. }, reply) => {
-            entry_from_increment_reply(key.to_key(), reply).map(ResolvedWrite::Put)
+        (_, reply) if let Some((key, increment)) = retried_action.increment() => {
+            entry_from_put_reply(key.to_key(), increment.by.into(), reply).map(ResolvedWrite::Put)
         }
         (_, reply) => Err(unexpected_reply(&reply)),
     }

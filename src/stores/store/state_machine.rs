@@ -57,15 +57,8 @@ pub(super) fn entry_from_put_reply(key: Key, value: Value, reply: CommandResult)
         CommandResult::Written(WriteResult::Put { version, deadline }) => {
             Ok(Entry { key, value, version, expires_at: deadline })
         }
-        reply => Err(unexpected_reply(&reply)),
-    }
-}
-
-/// Builds the entry that a successful increment returns.
-pub(super) fn entry_from_increment_reply(key: Key, reply: CommandResult) -> Result<Entry> {
-    match reply {
-        CommandResult::Incremented { sum, version, deadline } => {
-            Ok(Entry { key, value: sum.into(), version, expires_at: deadline })
+        _ if let Some((put, sum)) = reply.sum() => {
+            entry_from_put_reply(key, sum.into(), CommandResult::Written(put))
         }
         reply => Err(unexpected_reply(&reply)),
     }
@@ -208,8 +201,8 @@ pub(super) async fn list_on_blocking_thread<T: Send + 'static>(
 pub(super) fn rejection_error(rejection: &Rejection, action: &Action) -> Error {
     // In a transaction, `index` counts the writes from 1. Other actions have only one write.
     let position = rejection.index.unwrap_or(1).checked_sub(1);
-    match position.and_then(|position| action.keys().nth(position)) {
-        Some(key) => rejection.to_error(key.key()),
+    match position.and_then(|position| action.writes().get(position)) {
+        Some(write) => rejection.to_error(write.key().key()),
         None => unexpected_reply(&CommandResult::Refused(*rejection)),
     }
 }

@@ -233,12 +233,12 @@ impl Update {
 
     /// Lets the store add to the counter. Returns None if the store declines, which has no effect.
     async fn add(&self, by: i64) -> Result<Option<Entry>> {
-        let store = self.store.unchecked();
-        let increment = update::increment(by, self.options.expiry);
+        let (store, options) =
+            (self.store.unchecked(), update::increment_options(self.options.expiry));
         while store.can_increment() {
             self.store.check_released().map_err(unwritten)?;
             self.announce_retries();
-            let result = store.increment(&self.key, increment).await.map_err(unwritten);
+            let result = store.put(self.key.clone(), by.into(), options).await.map_err(unwritten);
             trace("adds up to", result.as_ref().map(Some));
             match self.settle(result).await? {
                 Attempt::Written(entry) => return Ok(Some(entry)),

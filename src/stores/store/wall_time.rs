@@ -22,21 +22,15 @@ pub(crate) trait WithDeadlines: Sized {
 
 impl WithDeadlines for CommandResult {
     fn deadlines(&mut self) -> impl Iterator<Item = &mut UnixMillis> {
-        let mut of_counter = None;
         let results = match self {
             Self::Written(result) => std::slice::from_mut(result),
             Self::Transacted(results) => results,
-            Self::Incremented { deadline, .. } => {
-                of_counter = deadline.as_mut();
-                &mut []
-            }
-            Self::Advanced(_) | Self::SessionOpened(_) | Self::Refused(_) => &mut [],
+            _ => Default::default(),
         };
-        let of_puts = results.iter_mut().filter_map(|result| match result {
+        results.iter_mut().filter_map(|result| match result {
             WriteResult::Put { deadline, .. } => deadline.as_mut(),
             _ => None,
-        });
-        of_puts.chain(of_counter)
+        })
     }
 }
 

@@ -1,38 +1,34 @@
 //! Input of commands, from their arguments, from files or from standard input.
 
-use std::io::{self, BufRead, BufReader, Read as _};
+use std::io::{self, Read as _};
 use std::path::Path;
 
 use super::args::{FormatArgs, ValueArgs};
 use super::inherited;
-use crate::adapters::text;
 use crate::core::types::error::Error;
+
+// Byte order marks.
+const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
+const UTF16_LE_BOM: &[u8] = b"\xff\xfe";
+const UTF16_BE_BOM: &[u8] = b"\xfe\xff";
 
 /// Returns the bytes of the value. If the argument is `-`, they come from standard input.
 ///
-/// JSON is text, so it loses its byte order mark and becomes UTF-8.
+/// For JSON, the function removes the byte order mark that some editors write at the start of a file.
 ///
 /// # Errors
-/// `INVALID` if the input is unreadable, or if standard input is longer than the limit.
+/// `INVALID` if standard input is unreadable or longer than the limit, or if the JSON is UTF-16.
 pub fn value_bytes(args: &ValueArgs, format: &FormatArgs, limit: usize) -> Result<Vec<u8>, Error> {
-    let is_piped = args.value == "-";
-    let source = if is_piped { "standard input" } else { "the value" };
-    let unreadable = |error| Error::invalid(format!("{source} could not be read: {error}"));
-    let mut input: Box<dyn BufRead> = if is_piped {
-        Box::new(BufReader::new(inherited::stdin().map_err(unreadable)?))
+    let mut bytes = if args.value == "-" {
+        read_input(limit as u64)?
     } else {
-        Box::new(args.value.as_encoded_bytes())
+        args.value.as_encoded_bytes().to_vec()
     };
-    if format.json {
-        input = text::as_utf8(input).map_err(unreadable)?;
+    if format.json && bytes.starts_with(UTF8_BOM) {
+        bytes.drain(..UTF8_BOM.len());
     }
-
-    // The system bounds an argument.
-    let limit = if is_piped { limit as u64 } else { u64::MAX };
-    let mut bytes = Vec::new();
-    input.take(limit.saturating_add(1)).read_to_end(&mut bytes).map_err(unreadable)?;
-    if bytes.len() as u64 > limit {
-        return Err(Error::invalid(format!("standard input is longer than {limit} bytes")));
+    if format.json && (bytes.starts_with(UTF16_LE_BOM) || bytes.starts_with(UTF16_BE_BOM)) {
+        return Err(Error::invalid("the value of --json is UTF-16; save it as UTF-8"));
     }
     Ok(bytes)
 }
@@ -46,5 +42,16 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     inherited::stdin()?.read_to_end(&mut bytes)?;
     // `ulimit` counts the unused half of a buffer that has just doubled.
     bytes.shrink_to_fit();
+    Ok(bytes)
+}
+
+fn read_input(limit: u64) -> Result<Vec<u8>, Error> {
+    let mut bytes = Vec::new();
+    inherited::stdin()
+        .and_then(|input| input.take(limit + 1).read_to_end(&mut bytes))
+        .map_err(|error| Error::invalid(format!("standard input could not be read: {error}")))?;
+    if bytes.len() as u64 > limit {
+        return Err(Error::invalid(format!("standard input is longer than {limit} bytes")));
+    }
     Ok(bytes)
 }

@@ -13,7 +13,6 @@ use crate::adapters::sql::payload;
 use crate::core::kv_api::{Record, Row};
 use crate::core::types::entry::{Change, Entry, Event, Version};
 use crate::core::types::error::Error;
-use crate::core::types::hex;
 use crate::core::types::quote::{is_printable, shell_word, visible};
 use crate::core::types::value::{Table, Value};
 use crate::stores::config::Config;
@@ -394,7 +393,7 @@ pub fn json_of_bytes(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) => serde_json::Value::from(text).to_string(),
         Err(_) => {
-            let hex = hex::encode(bytes);
+            let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
             format!(r#"{{"$plimsoll":"bytes","hex":"{hex}"}}"#)
         }
     }

@@ -55,7 +55,6 @@ fn kind_name(request: &Request) -> &'static str {
         Request::Get(_) | Request::Entry(_) | Request::Has(_) => "gets",
         Request::List(_) => "lists",
         Request::Transact(_) => "transactions",
-        Request::Increment(_) => "increments",
         Request::Delete(delete) if delete.if_version.is_some() => "deletes with if_version",
         Request::Delete(_) => "deletes",
         Request::Put(put) => match put.condition {

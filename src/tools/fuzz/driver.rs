@@ -302,7 +302,6 @@ pub fn operations_of(request: &Request) -> Vec<Operation> {
         }
         Request::Transact(operations) => operations.to_vec(),
         Request::Get(_) | Request::Entry(_) | Request::Has(_) | Request::List(_) => Vec::new(),
-        Request::Increment(_) => unreachable!("no workload increments"),
     }
 }
 

@@ -247,10 +247,6 @@ impl ExpectedStore {
                 let value = put.value.as_ref().clone();
                 self.spec.put(now, &full_key(&put.key), value, options).map(entry_answer)
             }
-            Request::Increment(request) => self
-                .spec
-                .increment(now, &full_key(&request.key), request.increment)
-                .map(entry_answer),
             Request::Delete(delete) => {
                 let version = delete.if_version.map(|it| self.version_in_spec(&delete.key, it));
                 self.spec.delete(now, &full_key(&delete.key), version).map(ReturnValue::Present)

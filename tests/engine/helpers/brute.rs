@@ -395,6 +395,5 @@ fn operations(request: &Request) -> Vec<Operation> {
         }
         Request::Transact(operations) => operations.to_vec(),
         Request::Get(_) | Request::Entry(_) | Request::Has(_) | Request::List(_) => Vec::new(),
-        Request::Increment(_) => unreachable!("an increment is made as the put of its sum"),
     }
 }

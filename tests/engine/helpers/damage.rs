@@ -95,11 +95,6 @@ fn entry_seen(call: &Call, key: &Key) -> Option<CallResult> {
         (Request::Put(put), CallResult::Ok(ReturnValue::Entry(_))) if put.key == *key => {
             Some(call.outcome.clone())
         }
-        (Request::Increment(request), CallResult::Ok(ReturnValue::Entry(_)))
-            if request.key == *key =>
-        {
-            Some(call.outcome.clone())
-        }
         (Request::List(_), CallResult::Ok(ReturnValue::Page(page))) => {
             let item = page.items.iter().find(|item| item.key == *key)?;
             Some(CallResult::Ok(ReturnValue::entry(Observation {

@@ -18,8 +18,8 @@ use plimsoll::entry::{
 };
 use plimsoll::error::ErrorKind;
 use plimsoll::keyspace::Keyspace;
-use plimsoll::kv::Increment;
-use plimsoll::value::Value;
+use plimsoll::kv::{Action, Increment, QualifiedKey, Write};
+use plimsoll::value::{Encoded, Value};
 
 /// Random number generator (xorshift) with a seed.
 #[derive(Clone)]
@@ -217,9 +217,10 @@ impl Generator {
         let key = self.key();
         if self.shape.increments > 0 && self.dice.percent(self.shape.increments) {
             let ttl = Ttl::from_ms(3).unwrap().filter(|_| self.dice.percent(self.shape.ttl));
-            let keeps_deadline = self.dice.percent(50);
+            let options =
+                PutOptions { ttl, condition: Increment::condition(self.dice.percent(50)) };
             return match [1, 1, 1, 2, -1, 0, i64::MAX].get(self.dice.below(8)) {
-                Some(&by) => Request::increment(key, Increment { by, ttl, keeps_deadline }),
+                Some(by) => Request::put(key, Value::from(*by), options),
                 None => Request::put(key, Value::from("not a counter"), PutOptions::default()),
             };
         }
@@ -445,8 +446,8 @@ pub fn ask(spec: &mut Spec, call: &Call, now: UnixMillis) -> CallResult {
         Request::List(query) => {
             CallResult::Ok(ReturnValue::page(spec.list(now, &call.keyspace, query)))
         }
-        Request::Increment(request) => {
-            let added = spec.increment(now, &name(&request.key), request.increment);
+        Request::Put(put) if let Some((_, increment)) = increment_of(call) => {
+            let added = spec.increment(now, &name(&put.key), increment);
             added.map(observed).map_or_else(CallResult::failed, CallResult::Ok)
         }
         Request::Put(put) => {
@@ -493,8 +494,11 @@ pub fn versions(history: &History) -> Vec<Version> {
     versions
 }
 
-/// Returns the key and the increment of a call, if it is one.
+/// Returns the key and the increment of a call, if the state machine takes it for one.
 pub fn increment_of(call: &Call) -> Option<(&Key, Increment)> {
-    let Request::Increment(request) = &call.request else { return None };
-    Some((&request.key, request.increment))
+    let Request::Put(put) = &call.request else { return None };
+    let value = Encoded::new(&put.value.as_integer()?.into()).unwrap();
+    let key = QualifiedKey::new(&call.keyspace, &put.key);
+    let write = Write::Put { key, value, ttl: put.ttl, condition: put.condition };
+    Some((&put.key, Action::Write { write, make_room: false }.increment()?.1))
 }

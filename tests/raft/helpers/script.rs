@@ -391,7 +391,7 @@ impl Script {
                 let machine = cluster.node(id(node)?).machine();
                 let log_time = machine.log_time();
                 let record =
-                    machine.record(KeyRef { keyspace: KEYSPACE, key: key.as_bytes() }, log_time);
+                    machine.get(KeyRef { keyspace: KEYSPACE, key: key.as_bytes() }, log_time);
                 let shown = record.map_or("absent".to_owned(), |record| {
                     let deadline =
                         record.deadline.map_or(String::new(), |d| format!(" until {}", since(d)));

@@ -111,7 +111,7 @@ impl Watcher {
             Ok(Success::Read { index }) => {
                 let key = label.trim_start_matches("get ").as_bytes();
                 let machine = node.machine();
-                let record = machine.record(KeyRef { keyspace: KEYSPACE, key }, machine.log_time());
+                let record = machine.get(KeyRef { keyspace: KEYSPACE, key }, machine.log_time());
                 let value =
                     record.map_or("absent".to_owned(), |r| format!("{:?}", r.value.decode()));
                 format!("{value} as of {index}")

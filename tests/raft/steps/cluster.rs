@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use plimsoll::raft::RaftId;
-use plimsoll::raft::steps::{Action, Change, Content, EntryId, Message, RaftSpec, Saved, Step};
+use plimsoll::raft::steps::{
+    Action, Change, Content, EntryId, Event, Message, RaftSpec, Saved, Step,
+};
 
 /// Last entry of the cluster's first snapshot.
 pub const FIRST: EntryId = entry(1, 1);
@@ -11,16 +13,17 @@ pub const FIRST: EntryId = entry(1, 1);
 /// The voters 1, 2 and 3, and node 4, which is no member.
 #[derive(Clone, Default)]
 pub struct Cluster {
-    spec: RaftSpec,
-    /// Specification that has only the rules about the present state, as in the models.
-    without_messages: RaftSpec,
+    /// Specification that gets all events.
+    with_events: RaftSpec,
+    /// Specification that gets only the steps, as from a program of an older release.
+    with_steps: RaftSpec,
     /// What each node has in memory.
     nodes: BTreeMap<u64, Saved>,
 }
 
 impl Cluster {
     pub fn started() -> Self {
-        let mut cluster = Self { without_messages: RaftSpec::without_history(), ..Self::default() };
+        let mut cluster = Self::default();
         for node in 1..=4 {
             let recovered = Saved { term: 1, commit: 1, snapshot: Some(FIRST), ..Saved::default() };
             cluster.take(node, [start(recovered)]);
@@ -157,8 +160,13 @@ impl Cluster {
     #[track_caller]
     pub fn deliver(&mut self, from: u64, to: u64, content: Content) {
         let message = self.message(from, to, content);
-        self.take(from, [Action::Sent(message)]);
-        self.take(to, [Action::Received(message)]);
+        self.take_event(&Event::Sent(message));
+        self.take_event(&Event::Received(message));
+    }
+
+    #[track_caller]
+    pub fn take_event(&mut self, event: &Event) {
+        assert_eq!(self.with_events.take_event(event), Ok(()), "{event:?}");
     }
 
     #[track_caller]
@@ -166,8 +174,8 @@ impl Cluster {
         for action in actions {
             self.update_memory(node, &action);
             let step = Step { node: RaftId(node), action };
-            assert_eq!(self.spec.take(&step), Ok(()), "{step}");
-            assert_eq!(self.without_messages.take(&step), Ok(()), "{step}");
+            assert_eq!(self.with_steps.take(&step), Ok(()), "{step}");
+            self.take_event(&Event::Step(step));
         }
     }
 
@@ -192,25 +200,32 @@ impl Cluster {
         }
     }
 
-    /// Asserts that an action is forbidden, by a rule whose text contains `words`.
+    /// Asserts that the steps alone forbid an action, by a rule whose text contains `words`.
     #[track_caller]
     pub fn forbids(&self, node: u64, action: Action, words: &str) {
         let step = Step { node: RaftId(node), action };
-        let result = self.spec.clone().take(&step);
+        let result = self.with_steps.clone().take(&step);
         assert!(result.as_ref().is_err_and(|rule| rule.contains(words)), "{step}: {result:?}");
+        self.forbids_event(&Event::Step(step), words);
     }
 
     /// Asserts that an action is right by chance: only the messages show that it is forbidden.
     #[track_caller]
     pub fn forbids_by_messages(&self, node: u64, action: Action, words: &str) {
         let step = Step { node: RaftId(node), action };
-        assert_eq!(self.without_messages.clone().take(&step), Ok(()), "{step}");
-        self.forbids(node, step.action, words);
+        assert_eq!(self.with_steps.clone().take(&step), Ok(()), "{step}");
+        self.forbids_event(&Event::Step(step), words);
     }
 
     #[track_caller]
     pub fn forbids_message(&self, from: u64, to: u64, content: Content, words: &str) {
-        self.forbids(from, Action::Sent(self.message(from, to, content)), words);
+        self.forbids_event(&Event::Sent(self.message(from, to, content)), words);
+    }
+
+    #[track_caller]
+    pub fn forbids_event(&self, event: &Event, words: &str) {
+        let result = self.with_events.clone().take_event(event);
+        assert!(result.as_ref().is_err_and(|rule| rule.contains(words)), "{event:?}: {result:?}");
     }
 }
 

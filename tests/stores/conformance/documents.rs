@@ -67,8 +67,7 @@ async fn watch_reports_the_shapes_of_a_transaction() {
         }
         let mut watch = store.watch(&WatchQuery::default()).await.unwrap();
         let operations = DOCUMENTS.iter().map(|document| {
-            let key = Key::new(document).unwrap();
-            let value = decode(document.as_bytes()).unwrap();
+            let (key, value) = (Key::new(document).unwrap(), decode(document.as_bytes()).unwrap());
             Operation::Put { key, value, options: PutOptions::default() }
         });
         store.transact(&operations.collect::<Vec<_>>()).await.unwrap();

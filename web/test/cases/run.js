@@ -97,7 +97,7 @@ export const cases = {
 
   async "UTF-16 and compiled scripts are rejected"() {
     const { KV, run } = await createEngine();
-    for (const bytes of [[0xff, 0xfe, 0x3b, 0], [0xfe, 0xff, 0, 0x3b]]) {
+    for (const bytes of [[0xff, 0xfe, 0x3b, 0], [0xfe, 0xff, 0, 0x3b], [0x3b, 0, 0x3b, 0]]) {
       await assertRejects(run(new Uint8Array(bytes)), "Invalid", "the script is UTF-16 text; save it as UTF-8");
     }
     await run(`KV.namespace("test"):put("compiled", string.dump(load("return 1")))`);

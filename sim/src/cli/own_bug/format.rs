@@ -1,6 +1,6 @@
 //! Reads a `.bug` file. `bugs/README.md` describes the format.
 //!
-//! Build scripts also compile this file, so it uses only the standard library, even to decode text.
+//! Build scripts also compile this file, so it uses only the standard library.
 
 use std::path::Path;
 use std::{fs, io};

@@ -12,7 +12,7 @@ use std::{env, fs};
 use plimsoll::explain::Suite;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{format, patch};
+use super::{format, patch, shell_word};
 
 /// Exit code if the program could not start its work, for example because of an invalid argument.
 pub const EXIT_CANNOT_START: u8 = 2;
@@ -57,7 +57,7 @@ pub fn argument(path: &Path) -> String {
     let path = path.to_string_lossy();
     // After a space, a path that starts with a hyphen would count as an option.
     let separator = if path.starts_with('-') { '=' } else { ' ' };
-    format!(" --bug{separator}{}", plimsoll::quote::shell_argument(path.as_bytes()))
+    format!(" --bug{separator}{}", shell_word(&path))
 }
 
 impl OwnBug {

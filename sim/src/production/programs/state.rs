@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use madsim::task::NodeId as ProcessId;
 use plimsoll::crdt::MemberId;
+use plimsoll::kv::Write;
 use plimsoll::node::NodeObserver;
-use plimsoll::raft::steps::Step;
+use plimsoll::raft::steps::Event;
 use plimsoll::raft::{Body, ClusterId, Envelope, RaftId, StateChange};
 use plimsoll::{Lock, Value};
 use tokio::sync::oneshot;
@@ -251,9 +252,9 @@ struct Observer {
 }
 
 impl NodeObserver for Observer {
-    fn raft_steps(&self, cluster: ClusterId, steps: &[Step]) {
+    fn raft_events(&self, cluster: ClusterId, events: &[Event]) {
         let state = &mut *self.shared.lock();
-        state.steps.check_steps(cluster, steps, state.event_log.last_time(), |id| id.to_string());
+        state.steps.check_events(cluster, events, state.event_log.last_time(), |id| id.to_string());
     }
 
     fn replicas_starting(&self, member: MemberId, _start: u64) {
@@ -272,8 +273,8 @@ impl NodeObserver for Observer {
             state.has_write_in_doubt = false;
             let text = format_args!("applies index {index} as revision {}", change.revision);
             state.event_log.add(Some(self.computer), EventKind::Applied(index), text);
-            let is_dated = applied.command.action.ttls().any(|(_, ttl)| ttl.deadline().is_some());
-            if !self.shared.is_cluster() || is_dated {
+            let is_dated = |it: &Write| matches!(it, Write::Put { ttl: Some(ttl), .. } if ttl.deadline().is_some());
+            if !self.shared.is_cluster() || applied.command.action.writes().iter().any(is_dated) {
                 state.ledger.exact_from.get_or_insert(change.revision);
             }
             let met_all_ms = state.met_all_ms.get(&applied.term).copied();

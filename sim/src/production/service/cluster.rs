@@ -18,7 +18,7 @@ use plimsoll::node::{
     Readiness,
 };
 use plimsoll::protocol::{MemberStatus, Phase};
-use plimsoll::raft::steps::Step;
+use plimsoll::raft::steps::Event;
 use plimsoll::raft::{ClusterId, RaftId, Role, StateChange};
 use plimsoll::store::{CrdtStore, RaftStore, StoreHandle};
 use plimsoll::value::Value;
@@ -83,9 +83,9 @@ struct Observer {
 }
 
 impl NodeObserver for Observer {
-    fn raft_steps(&self, cluster: ClusterId, steps: &[Step]) {
+    fn raft_events(&self, cluster: ClusterId, events: &[Event]) {
         let state = &mut *self.journal.lock();
-        state.steps.check_steps(cluster, steps, state.event_log.last_time(), |id| id.to_string());
+        state.steps.check_events(cluster, events, state.event_log.last_time(), |id| id.to_string());
     }
 
     fn progress(&self, _change: &StateChange) {}

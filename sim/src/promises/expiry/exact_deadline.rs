@@ -5,7 +5,7 @@
 
 use plimsoll::clock::UnixMillis;
 use plimsoll::entry::Ttl;
-use plimsoll::kv::{KeyEvent, QualifiedKey};
+use plimsoll::kv::{KeyEvent, QualifiedKey, Write};
 use plimsoll::raft::AppliedCommand;
 
 use super::{Promise, Violation};
@@ -49,5 +49,8 @@ pub(super) fn check_event(event: &KeyEvent, applied: &AppliedCommand) -> Result<
 }
 
 fn find_ttl(applied: &AppliedCommand, key: &QualifiedKey) -> Option<Ttl> {
-    applied.command.action.ttls().find(|(written, _)| *written == key).map(|(_, ttl)| ttl)
+    applied.command.action.writes().iter().find_map(|write| match write {
+        Write::Put { key: written, ttl, .. } if written == key => *ttl,
+        _ => None,
+    })
 }

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 
 use plimsoll::clock::UnixMillis;
 use plimsoll::entry::EventKind;
-use plimsoll::kv::{Action, KeyEvent, QualifiedKey};
+use plimsoll::kv::{KeyEvent, QualifiedKey};
 use plimsoll::raft::AppliedCommand;
 
 use super::{Promise, Violation};
@@ -119,7 +119,7 @@ impl ExpiryChecker {
 
             // The history checks whether an increment has kept a deadline, or its lack of one, rightly.
             let tracked = self.expiring_entries.get(&event.key).map(|entry| entry.deadline);
-            if matches!(applied.command.action, Action::Increment { increment, .. } if increment.keeps_deadline)
+            if applied.command.action.increment().is_some_and(|(_, it)| it.keeps_deadline)
                 && event.record.as_ref().is_some_and(|record| record.deadline == tracked)
             {
                 continue;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use plimsoll::raft::steps::{Observer, RaftSpec, Step};
+use plimsoll::raft::steps::{Event, Observer, RaftSpec};
 use plimsoll::raft::{ClusterId, Node, RaftId};
 
 use super::{Promise, Violation};
@@ -24,27 +24,27 @@ pub(crate) struct StepChecker {
     /// Abstract state of each cluster. A forced recovery starts a new cluster.
     clusters: BTreeMap<ClusterId, RaftSpec>,
     violation: Option<Violation>,
-    /// All steps until a second cluster starts, or None if nobody will export them.
-    pub recorded: Option<Vec<Step>>,
+    /// All events until a second cluster starts, or None if nobody will export them.
+    pub recorded: Option<Vec<Event>>,
 }
 
 impl StepChecker {
     /// Checks the steps that a node has taken for its last input.
     pub fn check(&mut self, node: &Node, observer: &mut Observer, time: SimTime) {
-        let steps = observer.steps(node);
+        let events = observer.events(node);
         if let Some(recorded) = &mut self.recorded
             && self.clusters.keys().all(|cluster| *cluster == node.cluster())
         {
-            recorded.extend_from_slice(&steps);
+            recorded.extend_from_slice(&events);
         }
-        self.check_steps(node.cluster(), &steps, time, |id| MemberName(id.0).to_string());
+        self.check_events(node.cluster(), &events, time, |id| MemberName(id.0).to_string());
     }
 
-    /// Checks the steps of one input of a node. A violation calls each node by its `name`.
-    pub fn check_steps(
+    /// Checks the events of one input of a node. A violation calls each node by its `name`.
+    pub fn check_events(
         &mut self,
         cluster: ClusterId,
-        steps: &[Step],
+        events: &[Event],
         time: SimTime,
         name: fn(RaftId) -> String,
     ) {
@@ -55,9 +55,9 @@ impl StepChecker {
         #[cfg(madsim)]
         let _no_leak = crate::heap::for_recording();
         let spec = self.clusters.entry(cluster).or_default();
-        self.violation = steps.iter().find_map(|step| {
-            let rule = spec.take(step).err()?;
-            let action = step.describe(name);
+        self.violation = events.iter().find_map(|event| {
+            let rule = spec.take_event(event).err()?;
+            let action = event.describe(name);
             let (at, number) = (Seconds(time.at_us), time.step);
             Some(ALLOWED_STEPS.broken(format!("at {at} (step {number}), {action}\nrule: {rule}")))
         });

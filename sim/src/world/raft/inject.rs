@@ -7,8 +7,8 @@ use plimsoll::storage::{SECTOR_BYTES, Storage};
 
 use super::RaftPart;
 use crate::choices::Subject;
-use crate::faults::random::{draw_aimed_fault, draw_fault_during_save, draw_slot_fault};
-use crate::faults::{Fault, FaultKind};
+use crate::faults::random::{draw_fault_during_save, draw_slot_fault};
+use crate::faults::{Fault, FaultKind, Special};
 use crate::promises::{Violation, undetected_damage};
 use crate::world::disk_faults::{corrupt_log_sector, written_log_sectors};
 use crate::world::events::{HostIndex, ProcessEvent};
@@ -37,7 +37,7 @@ impl RaftPart<'_> {
                 && self.run.now_us + OVERTAKING_US < host.disk_faults.saves_resume_us
         });
         self.run.draw_fault(slot, |rates, rng| {
-            draw_aimed_fault(rates.aim, node_count, leader, is_leader_new, rng)
+            Special::draw(rates.aim, node_count, leader, is_leader_new, rng)
                 .or_else(|| draw_fault_during_save(saver?, node_count, rng))
                 .or_else(|| draw_slot_fault(rates, rate_factor, node_count, leader, rng))
         })

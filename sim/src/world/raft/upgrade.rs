@@ -23,21 +23,17 @@ impl RaftPart<'_> {
     /// Gives some puts a deadline.
     pub(super) fn add_deadlines(&self, request: &mut Request) {
         let (Request::Write(command), true) = (request, self.run.plan.is_upgrade()) else { return };
-        // A deadline in the past also gives 1 ms, so the history holds with and without it.
-        let date = |ttl: &mut Option<Ttl>| {
-            if ttl.is_some_and(|ttl| ttl.as_ms() == 1) {
-                *ttl = Some(Ttl::until(UnixMillis(1), UnixMillis(1)));
-            }
-        };
         let writes = match &mut command.action {
             Action::Write { write, .. } => std::slice::from_mut(write),
             Action::Transact { writes, .. } => writes,
-            Action::Increment { increment, .. } => return date(&mut increment.ttl),
-            Action::Advance | Action::OpenSession => return,
+            _ => &mut [],
         };
         for write in writes {
-            if let Write::Put { ttl, .. } = write {
-                date(ttl);
+            // A deadline in the past also gives 1 ms, so the history holds with and without it.
+            if let Write::Put { ttl: Some(ttl), .. } = write
+                && ttl.as_ms() == 1
+            {
+                *ttl = Ttl::until(UnixMillis(1), UnixMillis(1));
             }
         }
     }

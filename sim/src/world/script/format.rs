@@ -69,7 +69,7 @@ impl FromStr for Script {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let mut script: Option<Self> = None;
-        for (number, line) in (1..).zip(text.lines()) {
+        for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
             let line = line.split_once('#').map_or(line, |(event, _comment)| event);
             let words: Vec<_> =
                 line.split([' ', '\t', ',', ':']).filter(|w| !w.is_empty()).collect();
@@ -119,8 +119,8 @@ impl Script {
                 Line::Requests(_, Operation::Write(first))
                     if (first.client, first.seq) == (write.client, write.seq) =>
                 {
-                    let is_equal = (&first.keyspace, &first.change, first.makes_room)
-                        == (&write.keyspace, &write.change, write.makes_room);
+                    let is_equal = (&first.keyspace, &first.steps, first.makes_room)
+                        == (&write.keyspace, &write.steps, write.makes_room);
                     let error = || {
                         format!("write {} differs from line {number}; use a new number", write.seq)
                     };

@@ -79,7 +79,7 @@ mod requests;
 mod storage;
 
 pub use format::Script;
-pub(crate) use requests::{Operation, ScriptedChange, SessionWrite};
+pub(crate) use requests::{Operation, SessionWrite};
 
 use std::num::ParseIntError;
 use std::str::FromStr;

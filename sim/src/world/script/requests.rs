@@ -34,18 +34,11 @@ pub(crate) struct SessionWrite {
     /// Lowest sequence number that the client may still retry.
     pub low: u64,
     pub keyspace: Keyspace,
-    pub change: ScriptedChange,
+    /// Steps of the write. In their conditions, epoch 1 stands for the cluster's first epoch, 2 for the next, and so on.
+    pub steps: Vec<entry::Operation>,
     /// True if the write first removes expired entries, as in a full store.
     pub makes_room: bool,
     pub is_response_lost: bool,
-}
-
-/// What a [`SessionWrite`] does.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum ScriptedChange {
-    /// A write or a transaction. In conditions, epoch 1 stands for the cluster's first epoch, 2 for the next, and so on.
-    Steps(Vec<entry::Operation>),
-    Increment(Key, Increment),
 }
 
 /// Parses the words after the node. Returns None if they describe another kind of line.
@@ -68,49 +61,27 @@ pub(super) fn parse(words: &[&str]) -> Result<Option<Operation>, String> {
             let answered_steps = rest.strip_suffix(&["response", "lost"]);
             let rest = answered_steps.unwrap_or(rest);
             let steps_after_room = rest.strip_prefix(&["make", "room", "and"]);
-            let (keyspace, change) = parse_change(steps_after_room.unwrap_or(rest))?;
+            let steps =
+                steps_after_room.unwrap_or(rest).split(|word| *word == "and").map(parse_step);
+            let (keyspaces, steps): (Vec<_>, _) = steps.collect::<Result<_, _>>()?;
+            if keyspaces.iter().any(|keyspace| *keyspace != keyspaces[0]) {
+                return Err("a write has several keyspaces; use only one".to_owned());
+            }
+            if keyspaces.len() > 1 && rest.contains(&"increment") {
+                return Err("a transaction has an increment; make it a write of its own".to_owned());
+            }
             Operation::Write(SessionWrite {
                 client: parse_client(client)?,
                 seq: parse_number(seq)?,
                 low: parse_number(low)?,
-                keyspace,
-                change,
+                keyspace: keyspaces[0].clone(),
+                steps,
                 makes_room: steps_after_room.is_some(),
                 is_response_lost: answered_steps.is_some(),
             })
         }
         _ => return Ok(None),
     }))
-}
-
-fn parse_change(words: &[&str]) -> Result<(Keyspace, ScriptedChange), String> {
-    if words.contains(&"increment") && words.contains(&"and") {
-        return Err("a transaction has an increment; make it a write of its own".to_owned());
-    }
-    let without_keeping = words.strip_suffix(&["keeping", "the", "deadline"]);
-    if let ["increment", key, by, rest @ ..] = without_keeping.unwrap_or(words)
-        && matches!(rest, [] | ["ttl", _])
-    {
-        let (keyspace, key) = parse_key(key)?;
-        let increment = Increment {
-            by: parse_number(by)?,
-            ttl: parse_ttl(rest.last())?,
-            keeps_deadline: without_keeping.is_some(),
-        };
-        return Ok((keyspace, ScriptedChange::Increment(key, increment)));
-    }
-
-    let steps = words.split(|word| *word == "and").map(parse_step);
-    let (keyspaces, steps): (Vec<_>, _) = steps.collect::<Result<_, _>>()?;
-    if keyspaces.iter().any(|keyspace| *keyspace != keyspaces[0]) {
-        return Err("a write has several keyspaces; use only one".to_owned());
-    }
-    Ok((keyspaces[0].clone(), ScriptedChange::Steps(steps)))
-}
-
-fn parse_ttl(milliseconds: Option<&&str>) -> Result<Option<Ttl>, String> {
-    let ttl_ms = parse_number(milliseconds.unwrap_or(&"0"))?;
-    Ttl::from_ms(ttl_ms).map_err(|error| error.to_string())
 }
 
 fn parse_step(words: &[&str]) -> Result<(Keyspace, entry::Operation), String> {
@@ -120,6 +91,11 @@ fn parse_step(words: &[&str]) -> Result<(Keyspace, entry::Operation), String> {
         format!("unknown step {:?}; use {forms}", words.join(" "))
     };
     let (action, condition) = match words {
+        // A command carries an increment as a put with a reserved condition.
+        ["increment", ..] => match words.strip_suffix(&["keeping", "the", "deadline"]) {
+            Some(action) => (action, Increment::condition(true)),
+            None => (words, Increment::condition(false)),
+        },
         [action @ .., "if", "absent"] => (action, Condition::Absent),
         [action @ .., "if", "version", version] => {
             let (epoch, revision) = version.split_once('-').ok_or_else(unknown)?;
@@ -131,8 +107,9 @@ fn parse_step(words: &[&str]) -> Result<(Keyspace, entry::Operation), String> {
     let [verb, key, arguments @ ..] = action else { return Err(unknown()) };
     let (keyspace, key) = parse_key(key)?;
     let step = match (*verb, arguments, condition) {
-        ("put", [value] | [value, "ttl", _], _) => {
-            let ttl = parse_ttl(arguments.get(2))?;
+        ("put" | "increment", [value] | [value, "ttl", _], _) => {
+            let ttl_ms = parse_number(arguments.get(2).unwrap_or(&"0"))?;
+            let ttl = Ttl::from_ms(ttl_ms).map_err(|error| error.to_string())?;
             let value = parse_number::<i64>(value)?.into();
             entry::Operation::Put { key, value, options: PutOptions { ttl, condition } }
         }

@@ -6,7 +6,6 @@
 use serde_json::{Map, Value as Json};
 
 use crate::core::types::entry::{Condition, Version};
-use crate::core::types::hex;
 
 /// The result of parsing. The error is a message for the user.
 pub(super) type ParseResult<T> = std::result::Result<T, String>;
@@ -103,7 +102,7 @@ impl Fields {
         match (self.optional_text(name)?, self.optional_text(&hex_name)?) {
             (Some(text), None) => Ok(text.into_bytes()),
             (None, Some(hex)) => {
-                hex::decode(&hex).ok_or_else(|| format!("{hex_name} is not hexadecimal"))
+                from_hex(&hex).ok_or_else(|| format!("{hex_name} is not hexadecimal"))
             }
             (None, None) => Ok(Vec::new()),
             (Some(_), Some(_)) => Err(format!("use {name} or {hex_name}, not both")),
@@ -137,4 +136,14 @@ impl Fields {
         let epoch = epoch.filter(|epoch| format!("{epoch:016x}") == text);
         epoch.ok_or_else(|| "epoch must be 16 hexadecimal digits".to_owned())
     }
+}
+
+/// Decodes lowercase hexadecimal digits. Returns None if the text contains anything else.
+pub(super) fn from_hex(text: &str) -> Option<Vec<u8>> {
+    let is_hex = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    if !text.len().is_multiple_of(2) || !text.bytes().all(|byte| is_hex(&byte)) {
+        return None;
+    }
+    let pairs = (0..text.len()).step_by(2).map(|start| &text[start..start + 2]);
+    pairs.map(|pair| u8::from_str_radix(pair, 16).ok()).collect()
 }

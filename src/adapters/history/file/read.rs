@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde_json::Value as Json;
 
 use super::HEADER;
-use super::fields::{Fields, ParseResult};
+use super::fields::{Fields, ParseResult, from_hex};
 use super::strict::Strict;
 use crate::adapters::history::lines::{Lines, line_error};
 use crate::adapters::json;
@@ -23,8 +23,6 @@ use crate::core::types::entry::{
     PutOptions, Ttl, Version,
 };
 use crate::core::types::error::{ErrorKind, Result};
-use crate::core::types::hex;
-use crate::core::types::increment::Increment;
 use crate::core::types::keyspace::Keyspace;
 use crate::core::types::value::{Encoded, Value};
 
@@ -40,7 +38,7 @@ const LOG_INDEX_MAX: u64 = i64::MAX.cast_unsigned();
 /// - `INVALID` if a line does not match the documented format. `details.line` contains its number.
 /// - `UNAVAILABLE` if the reader fails
 pub fn read(reader: impl BufRead) -> Result<History> {
-    read_lines(Lines::of_file(reader)?)
+    read_lines(Lines::new(reader))
 }
 
 pub(in crate::adapters::history) fn read_lines(mut lines: Lines<impl BufRead>) -> Result<History> {
@@ -151,7 +149,7 @@ impl Parser {
                 Encoded::new(&value).map_err(|error| error.message().to_owned())?
             }
             (None, Some(Json::String(hex))) => {
-                let bytes = hex::decode(&hex).ok_or("value_hex is not hexadecimal")?;
+                let bytes = from_hex(&hex).ok_or("value_hex is not hexadecimal")?;
                 Encoded::from_bytes(bytes.into())
                     .map_err(|_| "value_hex is not the canonical encoding of a value".to_owned())?
             }
@@ -178,10 +176,7 @@ impl Parser {
 
         if let Some(put) = fields.optional_object("put")? {
             let (key, value, options) = self.read_put(put)?;
-            requests.push(put_request(key, value, options));
-        }
-        if let Some(increment) = fields.optional_object("increment")? {
-            requests.push(self.read_increment(increment)?);
+            requests.push(Request::put(key, value, options));
         }
         if let Some(delete) = fields.optional_object("delete")? {
             let (key, if_version) = self.read_delete(delete)?;
@@ -197,30 +192,21 @@ impl Parser {
 
         match requests.pop() {
             Some(request) if requests.is_empty() => Ok(request),
-            _ => {
-                Err("use one of get, entry, has, put, increment, delete, list, transact".to_owned())
-            }
+            _ => Err("use one of get, entry, has, put, delete, list, transact".to_owned()),
         }
     }
 
     fn read_put(&mut self, mut fields: Fields) -> ParseResult<(Key, Arc<Value>, PutOptions)> {
         let key = self.intern_key(fields.text("key")?)?;
         let value = self.read_value(&mut fields)?;
-        let ttl = read_ttl(&mut fields)?;
+        let ttl = match fields.optional_number("ttl_ms")? {
+            Some(0) => return Err("ttl_ms must be positive; omit it for no expiry".to_owned()),
+            Some(ttl) => Ttl::from_ms(ttl).map_err(|error| error.message().to_owned())?,
+            None => None,
+        };
         let condition = fields.condition()?;
         fields.finish()?;
         Ok((key, value, PutOptions { ttl, condition }))
-    }
-
-    fn read_increment(&mut self, mut fields: Fields) -> ParseResult<Request> {
-        let key = self.intern_key(fields.text("key")?)?;
-        let by = fields.take("by").and_then(|by| by.as_i64());
-        let by = by.ok_or("an increment needs an integer in by")?;
-        let ttl = read_ttl(&mut fields)?;
-        let keeps_deadline = fields.take("keeps_deadline").and_then(|keeps| keeps.as_bool());
-        let keeps_deadline = keeps_deadline.ok_or("keeps_deadline must be true or false")?;
-        fields.finish()?;
-        Ok(Request::increment(key, Increment { by, ttl, keeps_deadline }))
     }
 
     fn read_delete(&mut self, mut fields: Fields) -> ParseResult<(Key, Option<Version>)> {
@@ -282,10 +268,7 @@ impl Parser {
             (Request::Has(_) | Request::Delete(_), Json::Bool(is_present)) => {
                 Ok(ReturnValue::Present(is_present))
             }
-            (
-                Request::Get(_) | Request::Entry(_) | Request::Put(_) | Request::Increment(_),
-                entry,
-            ) => {
+            (Request::Get(_) | Request::Entry(_) | Request::Put(_), entry) => {
                 let mut fields = Fields::new(entry, RETURN_VALUE_FIELD)?;
                 let observation = self.read_observation(&mut fields)?;
                 fields.finish()?;
@@ -386,27 +369,6 @@ impl Parser {
 fn to_entry(key: Key, observation: &Observation) -> Entry {
     let Observation { value, version, expires_at } = observation;
     Entry { key, value: value.as_ref().clone(), version: *version, expires_at: *expires_at }
-}
-
-fn read_ttl(fields: &mut Fields) -> ParseResult<Option<Ttl>> {
-    match fields.optional_number("ttl_ms")? {
-        Some(0) => Err("ttl_ms must be positive; omit it for no expiry".to_owned()),
-        Some(ttl) => Ttl::from_ms(ttl).map_err(|error| error.message().to_owned()),
-        None => Ok(None),
-    }
-}
-
-/// Returns the request of a `put`. The files of 0.1.2 and 0.1.3 mark an increment with one of two versions.
-fn put_request(key: Key, value: Arc<Value>, options: PutOptions) -> Request {
-    if let Condition::Version(version @ Version::Stamped(_)) = options.condition
-        && let Some(by) = value.as_integer()
-        && let Some(mark @ ("0" | "1")) =
-            version.to_string().strip_prefix("ffffffffffff-ffffffff-ffffffffffffffff-ffffffff0")
-    {
-        let increment = Increment { by, ttl: options.ttl, keeps_deadline: mark == "1" };
-        return Request::increment(key, increment);
-    }
-    Request::put(key, value, options)
 }
 
 fn read_query(mut fields: Fields) -> ParseResult<ListQuery> {

@@ -16,7 +16,6 @@ use crate::core::types::clock::UnixMillis;
 use crate::core::types::entry::{
     Condition, Entry, Event, EventKind, Key, Operation, OperationResult, Page, Ttl, Version,
 };
-use crate::core::types::hex;
 use crate::core::types::value::{Encoded, Value};
 
 /// Writes a history to a file or another writer.
@@ -65,7 +64,7 @@ impl Object {
         match std::str::from_utf8(bytes) {
             Ok("") => self,
             Ok(text) => self.with(name, text),
-            Err(_) => self.with(&format!("{name}_hex"), hex::encode(bytes)),
+            Err(_) => self.with(&format!("{name}_hex"), to_hex(bytes)),
         }
     }
 
@@ -78,7 +77,7 @@ impl Object {
             return self.with("value", json);
         }
         let encoded = Encoded::new(value).expect("values are validated when they enter the engine");
-        self.with("value_hex", hex::encode(encoded.as_bytes()))
+        self.with("value_hex", to_hex(encoded.as_bytes()))
     }
 
     fn with_ttl(self, ttl: Option<Ttl>) -> Self {
@@ -120,14 +119,6 @@ fn call_json(call: &Call) -> Json {
         Request::Has(key) => object.with("has", key.as_str()),
         Request::Put(put) => {
             object.with("put", put_json(&put.key, &put.value, put.ttl, put.condition))
-        }
-        Request::Increment(request) => {
-            let increment = Object::default()
-                .with("key", request.key.as_str())
-                .with("by", request.increment.by)
-                .with_ttl(request.increment.ttl)
-                .with("keeps_deadline", request.increment.keeps_deadline);
-            object.with("increment", increment)
         }
         Request::Delete(delete) => {
             object.with("delete", delete_json(&delete.key, delete.if_version))
@@ -271,4 +262,8 @@ fn maintenance_json(maintenance: &Maintenance) -> Json {
 /// Formats an epoch as hexadecimal text, because many JSON parsers round large numbers.
 fn epoch_to_hex(epoch: u64) -> String {
     format!("{epoch:016x}")
+}
+
+fn to_hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -26,7 +26,7 @@ pub fn read(machine: &StateMachine, keyspace: &Keyspace, request: &Request) -> C
         Request::Get(key) | Request::Entry(key) => from_record(find(key).as_ref()),
         Request::Has(key) => CallResult::Ok(ReturnValue::Present(find(key).is_some())),
         Request::List(query) => from_page(&machine.list(keyspace.as_str(), query, AT_MACHINE_TIME)),
-        Request::Put(_) | Request::Increment(_) | Request::Delete(_) | Request::Transact(_) => {
+        Request::Put(_) | Request::Delete(_) | Request::Transact(_) => {
             unreachable!("a write is not a read")
         }
     }
@@ -82,9 +82,14 @@ pub fn from_reply(request: &Request, reply: &CommandResult) -> Option<CallResult
             let observation = Observation { value, version: *version, expires_at: *deadline };
             ReturnValue::entry(observation)
         }
-        (Request::Increment(_), &CommandResult::Incremented { sum, version, deadline }) => {
-            let value = Arc::new(sum.into());
-            ReturnValue::entry(Observation { value, version, expires_at: deadline })
+        (Request::Put(_), _)
+            if let Some((WriteResult::Put { version, deadline }, sum)) = reply.sum() =>
+        {
+            ReturnValue::entry(Observation {
+                value: Arc::new(sum.into()),
+                version,
+                expires_at: deadline,
+            })
         }
         (Request::Delete(_), CommandResult::Written(WriteResult::Deleted(was_present))) => {
             ReturnValue::Present(*was_present)

@@ -21,11 +21,10 @@ use crate::core::check::history::{
     Call, CallResult, CommandId, Delivery, History, LogPosition, Maintenance, MaintenanceKind,
     Request,
 };
-use crate::core::kv::{Action, SessionStamp, Write};
+use crate::core::kv::{Action, Increment, SessionStamp, Write};
 use crate::core::raft::AppliedCommand;
 use crate::core::types::entry::{Operation, PutOptions};
 use crate::core::types::keyspace::Keyspace;
-use crate::core::types::value::Value;
 
 /// Placeholder client id for writes that are known only from the log.
 const UNKNOWN_CLIENT: u8 = u8::MAX;
@@ -64,7 +63,7 @@ struct Executed {
     log_position: LogPosition,
     has_changed: bool,
     /// True if the command has the form in which older nodes reject an increment.
-    is_put: bool,
+    is_declined: bool,
 }
 
 /// Whether an applied command is the first or a repeated execution of a client's write.
@@ -153,8 +152,8 @@ impl Recorder {
         }
 
         let has_changed = applied.outcome.change.is_some();
-        let is_put = matches!(applied.command.action, Action::Write { .. });
-        let executed = Executed { log_position, has_changed, is_put };
+        let is_declined = matches!(applied.command.action.writes(), [it] if it.condition() == Increment::DECLINED);
+        let executed = Executed { log_position, has_changed, is_declined };
         let id = command_id(stamp);
         if self.reported_writes.contains_key(&id) {
             return self.record_execution(id, executed);
@@ -171,7 +170,7 @@ impl Recorder {
 
     /// Records that the store executed a write that a client has reported.
     fn record_execution(&mut self, id: CommandId, executed: Executed) -> Execution {
-        let Executed { log_position, has_changed, is_put } = executed;
+        let Executed { log_position, has_changed, is_declined } = executed;
         let write = self.reported_writes.get_mut(&id).expect("the client has reported this write");
 
         // A retried write must not change the store again. If it did, record this for the checker.
@@ -185,10 +184,11 @@ impl Recorder {
         write.is_executed = true;
         let call = &mut self.history.calls[write.call as usize];
         call.log_position = Some(log_position);
-        // A leader of 0.1.3 may have declined the increment.
-        if is_put && let Request::Increment(request) = &call.request {
-            let step = Value::from(request.increment.by);
-            call.request = Request::put(request.key.clone(), step, request.increment.declined());
+        if is_declined
+            && call.request.increment().is_some()
+            && let Request::Put(put) = &mut call.request
+        {
+            put.condition = Increment::DECLINED;
         }
         Execution::First
     }
@@ -243,7 +243,7 @@ const fn command_id(stamp: SessionStamp) -> CommandId {
 /// a write to a store.
 fn reconstruct_request(action: &Action) -> Option<(Keyspace, Request)> {
     // All writes of a command are in the same keyspace.
-    let keyspace = Keyspace::new(action.keys().next()?.keyspace()).ok()?;
+    let keyspace = Keyspace::new(action.writes().first()?.key().keyspace()).ok()?;
     let request = match action {
         Action::Write { write: Write::Put { key, value, ttl, condition }, .. } => {
             let options = PutOptions { ttl: *ttl, condition: *condition };
@@ -252,7 +252,6 @@ fn reconstruct_request(action: &Action) -> Option<(Keyspace, Request)> {
         Action::Write { write: Write::Delete { key, if_version }, .. } => {
             Request::delete(key.to_key(), *if_version)
         }
-        Action::Increment { key, increment, .. } => Request::increment(key.to_key(), *increment),
         // Anything else with writes is a transaction.
         _ => Request::transact(action.writes().iter().map(to_operation).collect()),
     };

@@ -14,9 +14,8 @@ use bytes::Bytes;
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
 use super::write::to_typed_name;
-use super::{BINARY_MARK, JsonColumn, TYPE_TAG};
+use super::{BINARY_MARK, JsonColumn, TYPE_TAG, from_hex};
 use crate::core::types::error::{Error, Result};
-use crate::core::types::hex;
 use crate::core::types::limits::{VALUE_BYTES_MAX, VALUE_DEPTH_MAX};
 use crate::core::types::value::builder::{Member, Slot, TableBuilder, UnsortedMembers};
 use crate::core::types::value::encoding::too_large;
@@ -242,7 +241,7 @@ impl<'a> Parser<'a> {
                 self.slot.set_scalar(Scalar::Float(float.ok_or_else(unknown_form)?));
                 return Ok(());
             }
-            ("bytes", "hex") => as_text(content).and_then(hex::decode).map(Bytes::from),
+            ("bytes", "hex") => as_text(content).and_then(from_hex).map(Bytes::from),
             ("bytes", "at") => self.attachment(content),
             _ => None,
         };
@@ -423,7 +422,7 @@ fn parse_typed_name(name: &str) -> Option<TableKey> {
         "i" => text.parse().ok().map(TableKey::Integer),
         "f" => text.parse().ok().and_then(TableKey::float),
         "s" => Some(TableKey::from(text)),
-        "x" => hex::decode(text).map(|bytes| TableKey::String(bytes.into())),
+        "x" => from_hex(text).map(|bytes| TableKey::String(bytes.into())),
         _ => None,
     }
 }

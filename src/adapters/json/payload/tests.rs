@@ -322,3 +322,17 @@ proptest! {
         let _ = decode(&payload);
     }
 }
+
+#[test]
+fn hexadecimal_agrees_with_the_standard_library_for_each_byte_and_pair() {
+    for byte in 0..=u8::MAX {
+        assert_eq!(super::to_hex(&[byte]), format!("{byte:02x}"));
+    }
+    for high in '\0'..='\u{ff}' {
+        for low in '\0'..='\u{ff}' {
+            let digits = high.to_digit(16).zip(low.to_digit(16));
+            let expected = digits.map(|(high, low)| vec![u8::try_from(high * 16 + low).unwrap()]);
+            assert_eq!(super::from_hex(&format!("{high}{low}")), expected);
+        }
+    }
+}

@@ -6,9 +6,8 @@ use std::io::{self, Write};
 use bytes::Bytes;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 
-use super::{BINARY_MARK, JsonColumn, TYPE_TAG};
+use super::{BINARY_MARK, JsonColumn, TYPE_TAG, to_hex};
 use crate::core::types::error::Result;
-use crate::core::types::hex;
 use crate::core::types::value::Value;
 use crate::core::types::value::document::{Document, members};
 use crate::core::types::value_types::shape::{ShapeView, SplitEncoding};
@@ -106,7 +105,7 @@ impl<'a> Json<'a> {
             attachments.borrow_mut().push(self.payload.encoding.value.slice_ref(bytes));
             return object.end();
         }
-        object.serialize_entry("hex", &hex::encode(bytes))?;
+        object.serialize_entry("hex", &to_hex(bytes))?;
         if is_marked && text.is_none() {
             object.serialize_entry(BINARY_MARK, &())?;
         }
@@ -153,7 +152,7 @@ pub(super) fn to_typed_name(key: Scalar<'_>, column: JsonColumn) -> String {
         Scalar::Float(float) => format!("f:{float:?}"),
         Scalar::String(bytes) => match column.storable_text(bytes) {
             Some(text) => format!("s:{text}"),
-            None => format!("x:{}", hex::encode(bytes)),
+            None => format!("x:{}", to_hex(bytes)),
         },
     }
 }

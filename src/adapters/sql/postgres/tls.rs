@@ -6,9 +6,7 @@
 //!
 //! Channel binding is not supported. `verify-full` also protects the password from a false server.
 
-use std::fs::File;
-use std::io::{self, BufRead as _};
-use std::path::Path;
+use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -31,7 +29,6 @@ use tokio_rustls::TlsConnector;
 
 use super::chain::Certificate;
 use super::options::{RootCertificates, SslMode};
-use crate::adapters::text;
 use crate::core::types::error::{Error, Result};
 
 /// Encrypts connections as configured. Clones share the configuration.
@@ -87,10 +84,10 @@ impl Roots {
             ))
             .with_detail("field", "sslrootcert")
         };
-        let pem = read_trimmed_lines(path).map_err(|error| unusable(&error))?;
+        let file = std::fs::read(path).map_err(|error| unusable(&error))?;
         let mut store = RootCertStore::empty();
         let mut certificates = Vec::new();
-        for certificate in CertificateDer::pem_slice_iter(&pem) {
+        for certificate in CertificateDer::pem_slice_iter(&trim_lines(&file)) {
             let certificate = certificate.map_err(|error| unusable(&error))?;
             // Keep a parsed copy for the fallback check by libpq's rules.
             if let Some(parsed) = Certificate::new(&certificate) {
@@ -107,14 +104,11 @@ impl Roots {
     }
 }
 
-/// Reads a PEM file without the spaces around its lines, which editors may add.
-fn read_trimmed_lines(path: &Path) -> io::Result<Vec<u8>> {
-    let mut pem = Vec::new();
-    for line in text::as_utf8(io::BufReader::new(File::open(path)?))?.split(b'\n') {
-        pem.extend_from_slice(line?.trim_ascii());
-        pem.push(b'\n');
-    }
-    Ok(pem)
+/// Removes a byte order mark and the spaces around lines, which editors may add to a PEM file.
+fn trim_lines(file: &[u8]) -> Vec<u8> {
+    let text = file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(file);
+    let lines: Vec<_> = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).collect();
+    lines.join(&b'\n')
 }
 
 /// Checks the certificate of a server according to the TLS mode.

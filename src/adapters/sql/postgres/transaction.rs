@@ -27,11 +27,11 @@ use super::connection::{Answer, Connection, to_deadline};
 use super::failure::Failure;
 use super::statements::{PayloadType, bigint, deadline_sql, now_ms};
 use crate::adapters::sql::lanes::LanePermits;
+use crate::adapters::sql::payload::to_hex;
 use crate::adapters::sql::versions::{Found, SUPPRESSED, Transaction, empty_counter};
 use crate::adapters::sql::{SqlClock, TableNames, Versions, from_bigint, to_bigint};
 use crate::core::types::entry::{Condition, Operation, Ttl, Version};
 use crate::core::types::error::{Cause, Error, Outcome};
-use crate::core::types::hex;
 
 /// Queue of a table's transactions, which keeps them from taking the connections of the reads.
 #[derive(Debug)]
@@ -220,7 +220,7 @@ FROM "the sum" WHERE epoch IS NOT NULL"#
             format!(
                 "({place}, {}, '{verb}', {required}, decode('{}', 'hex'), {}, {})",
                 text_literal(operation.key().as_str()),
-                payload.map(|bytes| hex::encode(bytes)).unwrap_or_default(),
+                payload.map(|bytes| to_hex(bytes)).unwrap_or_default(),
                 bigint(ttl.map(|ttl| ttl.as_ms().cast_signed())),
                 bigint(ttl.and_then(Ttl::deadline).map(to_bigint)),
             )
@@ -234,7 +234,7 @@ FROM "the sum" WHERE epoch IS NOT NULL"#
 /// The result of `convert_from` would have the collation "C", and could not use every index of keys.
 fn text_literal(text: &str) -> String {
     let mut literal = "E'".to_owned();
-    for digits in hex::encode(text.as_bytes()).as_bytes().chunks(2) {
+    for digits in to_hex(text.as_bytes()).as_bytes().chunks(2) {
         literal.extend(['\\', 'x', char::from(digits[0]), char::from(digits[1])]);
     }
     literal + "'"

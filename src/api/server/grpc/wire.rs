@@ -165,10 +165,8 @@ fn read_table(message: &[u8], place: Place, slot: &mut Slot) -> Result<()> {
 
     // Members go straight into the table while they are certain to arrive in the order of their keys.
     let is_sorted = key_count == 0 && occurrences(message, NULLS).next().is_none();
-    let mut table = TableBuilder::default();
-    let mut unsorted = UnsortedMembers::default();
-    let mut member = Slot::default();
-    let mut own_bytes = 0;
+    let (mut table, mut unsorted) = (TableBuilder::default(), UnsortedMembers::default());
+    let (mut member, mut own_bytes) = (Slot::default(), 0);
     // Of equal keys the last one stays, so a value replaces a null.
     member.set_null();
     for key in occurrences(message, NULLS) {
@@ -200,8 +198,7 @@ fn read_table(message: &[u8], place: Place, slot: &mut Slot) -> Result<()> {
         return Err(Error::invalid("a table has the same key twice"));
     }
     let kind = read_kind(message);
-    let mut length = if is_sorted { value_count } else { 0 };
-    let mut has_other_keys = false;
+    let (mut length, mut has_other_keys) = (if is_sorted { value_count } else { 0 }, false);
     for (key, member) in unsorted.iter() {
         if key == Scalar::Integer(length as i64 + 1) {
             length += 1;

@@ -3,8 +3,7 @@
 use std::fmt;
 
 use super::{
-    Call, CallResult, DeleteRequest, IncrementRequest, LogPosition, Observation, PutRequest,
-    Request, ReturnValue,
+    Call, CallResult, DeleteRequest, LogPosition, Observation, PutRequest, Request, ReturnValue,
 };
 use crate::core::check::spec::Rejection;
 use crate::core::types::entry::{
@@ -46,8 +45,7 @@ impl fmt::Display for Request {
             Self::Get(key) => write!(f, "get {key:?}"),
             Self::Entry(key) => write!(f, "entry {key:?}"),
             Self::Has(key) => write!(f, "has {key:?}"),
-            Self::Increment(request) => {
-                let IncrementRequest { key, increment } = request.as_ref();
+            Self::Put(_) if let Some((key, increment)) = self.increment() => {
                 let kept = if increment.keeps_deadline { ", keeping its deadline" } else { "" };
                 write!(f, "add {} to {key:?}{}{kept}", increment.by, ttl_suffix(increment.ttl))
             }

@@ -126,10 +126,9 @@ impl Call {
     #[must_use]
     pub fn created_version(&self) -> Option<Version> {
         match (&self.request, &self.outcome) {
-            (
-                Request::Put(_) | Request::Increment(_),
-                CallResult::Ok(ReturnValue::Entry(observation)),
-            ) => Some(observation.version),
+            (Request::Put(_), CallResult::Ok(ReturnValue::Entry(observation))) => {
+                Some(observation.version)
+            }
             (Request::Transact(_), CallResult::Ok(ReturnValue::Transacted(results))) => {
                 // All entries that a transaction writes have the same version.
                 results.iter().find_map(|result| match result {
@@ -162,8 +161,6 @@ pub enum Request {
     Has(Key),
     /// Writes an entry. A `set` is a put without a condition.
     Put(Box<PutRequest>),
-    /// Adds to the integer of a key, and returns the entry with the sum.
-    Increment(Box<IncrementRequest>),
     /// Deletes an entry.
     Delete(Box<DeleteRequest>),
     /// Reads one page of the keyspace.
@@ -185,15 +182,6 @@ pub struct PutRequest {
     pub condition: Condition,
 }
 
-/// The arguments of an increment.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IncrementRequest {
-    /// The key.
-    pub key: Key,
-    /// The step, and what becomes of the deadline.
-    pub increment: Increment,
-}
-
 /// The arguments of a delete.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeleteRequest {
@@ -211,12 +199,6 @@ impl Request {
     pub fn put(key: Key, value: impl Into<Arc<Value>>, options: PutOptions) -> Self {
         let PutOptions { ttl, condition } = options;
         Self::Put(Box::new(PutRequest { key, value: value.into(), ttl, condition }))
-    }
-
-    /// Creates an increment.
-    #[must_use]
-    pub fn increment(key: Key, increment: Increment) -> Self {
-        Self::Increment(Box::new(IncrementRequest { key, increment }))
     }
 
     /// Creates a delete.
@@ -237,10 +219,17 @@ impl Request {
         Self::Transact(operations.into())
     }
 
-    /// Returns true for a put, an increment, a delete or a transaction.
+    /// Returns the key and the increment, if this request is one.
+    pub(crate) fn increment(&self) -> Option<(&Key, Increment)> {
+        let Self::Put(put) = self else { return None };
+        let options = PutOptions { ttl: put.ttl, condition: put.condition };
+        Some((&put.key, Increment::of_put(options, || &*put.value)?))
+    }
+
+    /// Returns true for a put, a delete or a transaction.
     #[must_use]
     pub const fn is_write(&self) -> bool {
-        matches!(self, Self::Put(_) | Self::Increment(_) | Self::Delete(_) | Self::Transact(_))
+        matches!(self, Self::Put(_) | Self::Delete(_) | Self::Transact(_))
     }
 }
 
@@ -390,7 +379,7 @@ mod tests {
     #[test]
     fn million_calls_fit_into_memory() {
         assert!(size_of::<Call>() <= 144, "a call has {} bytes", size_of::<Call>());
-        assert!(size_of::<PutRequest>() <= 72, "a put has {} bytes", size_of::<PutRequest>());
+        assert!(size_of::<PutRequest>() <= 64, "a put has {} bytes", size_of::<PutRequest>());
         assert!(size_of::<Observation>() <= 48);
     }
 }

@@ -4,7 +4,6 @@ use super::names::{KeyId, Names};
 use super::state::Slot;
 use super::steps::{Action, Step};
 use super::walk::DeadEnd;
-use crate::core::check::history::Request;
 use crate::core::check::history::{Call, ShortVersion};
 use crate::core::check::operations::{Effect, operations_of};
 use crate::core::check::violation::Violation;
@@ -35,17 +34,11 @@ fn describe_key(names: &Names, key: KeyId, slot: Slot, writer: Option<&Call>) ->
     let name = names.key_name(key);
     let Some(writer) = writer else { return format!("{name:?} has not been written") };
     let id = writer.id;
-    if matches!(writer.request, Request::Increment(_)) {
-        return match slot.entry {
-            Some(_) => format!("{name:?} holds the sum of call {id}"),
-            None => format!("{name:?} is absent (written by call {id}, then expired)"),
-        };
-    }
     let writes = operations_of(&writer.request).filter(|operation| operation.key == name);
     let value = writes.fold(None, |value, operation| match operation.effect {
         Effect::Put { value, .. } => Some(value),
         Effect::Delete => None,
-        Effect::Add | Effect::Check => value,
+        Effect::Check => value,
     });
     match (value, slot.entry, writer.created_version()) {
         (None, ..) => format!("{name:?} is absent (deleted by call {id})"),
@@ -53,6 +46,7 @@ fn describe_key(names: &Names, key: KeyId, slot: Slot, writer: Option<&Call>) ->
             format!("{name:?} ends with {value:?} (appended by call {id})")
         }
         (Some(_), None, _) => format!("{name:?} is absent (written by call {id}, then expired)"),
+        _ if writer.request.increment().is_some() => format!("{name:?} holds the sum of call {id}"),
         (Some(value), Some(_), Some(version)) if !names.versions_are_values => {
             format!("{name:?} holds {value:?} ({}, written by call {id})", ShortVersion(version))
         }

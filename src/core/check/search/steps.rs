@@ -213,8 +213,8 @@ struct Translator<'a, 'n> {
 impl Translator<'_, '_> {
     fn translate(&mut self) -> Result<(), Violation> {
         let call = self.call;
-        if let Request::Increment(request) = &call.request {
-            return self.increment(&request.key, request.increment);
+        if let Some((key, increment)) = call.request.increment() {
+            return self.increment(key, increment);
         }
         let operations: Vec<_> = operations_of(&call.request).collect();
         let returned = match (&call.request, &call.outcome) {
@@ -336,7 +336,6 @@ impl Translator<'_, '_> {
             }
             Effect::Delete => self.steps.push(Step::Delete { key }),
             Effect::Check => {}
-            Effect::Add => unreachable!("an increment has steps of its own"),
         }
         Ok(())
     }

@@ -47,6 +47,7 @@ impl Spec {
     ///
     /// # Errors
     /// `ALREADY_EXISTS` if the value is no integer or would overflow; `UNAVAILABLE` if the store is full.
+    #[doc(hidden)]
     pub fn increment(
         &mut self,
         now: UnixMillis,

@@ -136,8 +136,8 @@ impl<'a> Replay<'a> {
             Request::Get(key) | Request::Entry(key) => self.check_get(call, key),
             Request::Has(key) => self.check_has(call, key),
             Request::List(query) => self.check_list(call, query),
-            Request::Increment(request) => {
-                self.replay_increment(step, call, &request.key, request.increment)
+            Request::Put(_) if let Some((key, increment)) = call.request.increment() => {
+                self.replay_increment(step, call, key, increment)
             }
             Request::Put(_) | Request::Delete(_) | Request::Transact(_) => {
                 self.replay_write(step, call)
@@ -413,7 +413,6 @@ impl<'a> Replay<'a> {
         let key = operation.key;
         match operation.effect {
             Effect::Check => Executed { expected: ExpectedResult::Checked, old_entry: None },
-            Effect::Add => unreachable!("an increment has a replay of its own"),
             Effect::Delete => {
                 let old_entry = self.delete(keyspace, key);
                 Executed { expected: ExpectedResult::Deleted(old_entry.is_some()), old_entry }

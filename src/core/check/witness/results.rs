@@ -87,11 +87,9 @@ pub(super) fn result_matches(call: &Call, index: usize, expected: ExpectedResult
         CallResult::Unknown => return true,
     };
     match (&call.request, returned, expected) {
-        (
-            Request::Put(_) | Request::Increment(_),
-            ReturnValue::Entry(observation),
-            ExpectedResult::Put(stored),
-        ) => observation_matches(observation, stored),
+        (Request::Put(_), ReturnValue::Entry(observation), ExpectedResult::Put(stored)) => {
+            observation_matches(observation, stored)
+        }
         (Request::Delete(_), ReturnValue::Present(found), ExpectedResult::Deleted(existed)) => {
             *found == existed
         }

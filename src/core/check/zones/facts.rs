@@ -186,13 +186,9 @@ impl<'a> Facts<'a> {
             let key_facts = self.facts_for(&call.keyspace, key);
             match effect {
                 Effect::Put { value, ttl } => {
-                    let has_ttl = ttl.is_some();
-                    let put = Put { call: index, value: Some(value), has_ttl, condition };
-                    key_facts.unknown_outcome_puts.push(put);
-                }
-                Effect::Add => {
-                    // The counter may have a deadline that the increment keeps.
-                    let put = Put { call: index, value: None, has_ttl: true, condition };
+                    // An increment may keep a deadline.
+                    let has_ttl = ttl.is_some() || call.request.increment().is_some();
+                    let put = Put { call: index, value, has_ttl, condition };
                     key_facts.unknown_outcome_puts.push(put);
                 }
                 Effect::Delete => key_facts.unknown_outcome_deletes.push(index),
@@ -264,20 +260,16 @@ impl<'a> Facts<'a> {
 
             let OperationRef { key, condition, effect } = operation;
             match effect {
-                Effect::Put { .. } | Effect::Add => {
+                Effect::Put { value, ttl } => {
                     // A result without the written entry reveals nothing about the new version.
                     let Some(written) = written_entry(returned, position) else { continue };
                     self.record_new_version(index, call, written.version)?;
-                    let put = match effect {
-                        Effect::Put { value, ttl } => {
-                            let has_ttl = ttl.is_some();
-                            Put { call: index, value: Some(value), has_ttl, condition }
-                        }
-                        _ => {
-                            let has_ttl = written.deadline.is_some();
-                            Put { call: index, value: None, has_ttl, condition }
-                        }
+                    // Only a replay can check a sum.
+                    let (value, has_ttl) = match call.request.increment() {
+                        Some(_) => (written.value, written.deadline.is_some()),
+                        None => (value, ttl.is_some()),
                     };
+                    let put = Put { call: index, value, has_ttl, condition };
                     self.facts_for(&call.keyspace, key).record_put(put, written)?;
                 }
                 Effect::Delete => {

@@ -56,12 +56,11 @@ pub(super) struct KeyFacts<'a> {
     version_indexes: BTreeMap<(u64, u64), usize>,
 }
 
-/// A put, alone or in a transaction, or an increment.
+/// A put operation, alone or in a transaction.
 #[derive(Clone, Copy)]
 pub(super) struct Put<'a> {
     pub call: CallIndex,
-    /// None for an increment, whose sum only a replay can check.
-    pub value: Option<&'a Value>,
+    pub value: &'a Value,
     pub has_ttl: bool,
     pub condition: Condition,
 }
@@ -163,7 +162,7 @@ impl<'a> KeyFacts<'a> {
         }
 
         // The put must return the value that the client wrote.
-        if put.value.is_some_and(|value| !is_same_value(returned.value, value)) {
+        if !is_same_value(returned.value, put.value) {
             return Err(self.disagreement_violation(put.call, version_index, "has two values"));
         }
         Ok(())
@@ -324,9 +323,11 @@ impl<'a> KeyFacts<'a> {
         for put in &self.unknown_outcome_puts {
             let started_in_time = self.call(put.call).called_at <= first_observer_end;
             // If no call returned the value of the version, any put is compatible.
-            let is_entry_compatible = version.entry.is_none_or(|entry| match put.value {
-                Some(value) => entry.value == value && entry.deadline.is_some() == put.has_ttl,
-                None => entry.value.as_integer().is_some(),
+            let is_entry_compatible = version.entry.is_none_or(|entry| {
+                if self.call(put.call).request.increment().is_some() {
+                    return entry.value.as_integer().is_some();
+                }
+                entry.value == put.value && entry.deadline.is_some() == put.has_ttl
             });
             if started_in_time && is_entry_compatible {
                 writers.push(*put);

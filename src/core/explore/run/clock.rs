@@ -8,7 +8,7 @@
 //! 3. A wait is never shorter than its length.
 
 use super::{Run, Wait};
-use crate::core::explore::call::ActorId;
+use crate::core::explore::call::{ActorId, Call, Operation};
 
 impl Run {
     /// Lets a microsecond pass.
@@ -46,7 +46,7 @@ impl Run {
 
     /// Returns true if an actor is about to read the clock.
     pub(super) fn reads_clock(&self, id: ActorId) -> bool {
-        self.next_wait(id).call.reads_clock()
+        matches!(self.call_of(id).operation, Operation::Now)
     }
 
     /// Returns true if only a pause can precede the next step of the latest actor, which must be ready.
@@ -54,5 +54,18 @@ impl Run {
     /// Readings in a row count as one, because libraries make many, and each choice multiplies the runs.
     pub(super) fn keeps_turn(&self) -> bool {
         self.has_just_read_clock && self.reads_clock(self.last)
+    }
+
+    /// Returns true if a call is a library's reading of the clock, which a story may leave out.
+    pub(super) fn is_library_reading(&self, id: ActorId, call: &Call) -> bool {
+        self.actors[id].site.is_in_library && matches!(call.operation, Operation::Now)
+    }
+
+    /// Returns true if time has passed since an actor's previous reading, or if others have just interrupted it.
+    pub(super) fn reading_matters(&self, id: ActorId) -> bool {
+        let actor = &self.actors[id];
+        let has_time_passed = actor.told_clock_ms != self.stores.elapsed_ms;
+        let is_interrupted = actor.is_in_story && self.last_in_story != Some(id);
+        has_time_passed || is_interrupted
     }
 }

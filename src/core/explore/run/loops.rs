@@ -1,51 +1,32 @@
 //! Loops that poll. They would give endless runs, so they are *cut*.
 //!
-//! 1. An actor's first two equal calls on unchanged stores have all their choices.
-//! 2. From its third such call, the actor goes on without a choice. Only the last try of a loop that
-//!    gives up has its choices again.
-//! 3. After a dozen such calls, a [probe](super::probe) finds out whether the loop ends by itself.
-//! 4. If it does not, the actor is *parked*, and makes a further round only if that may end the loop.
-//! 5. When a store changes, all loops start over.
+//! From its third equal call on unchanged stores, an actor goes on without a choice. The last try of
+//! a loop that gives up has its choices again. After a dozen such calls, a *probe* finds out whether the
+//! loop ends by itself: a run that counts for nothing, in which time and all other actors stand still.
+//! If it does not, the actor is *parked*, and makes a further round only if that may end the loop.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::kinds::{Fate, Move};
-use super::{Actor, Run};
-use crate::core::explore::call::{ActorId, Call, Operation};
+use super::{Actor, Run, Stop};
+use crate::core::explore::call::ActorId;
 
-/// Number of equal calls that have all their choices.
 pub const FREE_REPEATS: u32 = 2;
-/// Number of equal calls after which a loop is probed.
-pub const REPEATS_BEFORE_PROBE: u32 = 12;
+const REPEATS_BEFORE_PROBE: u32 = 12;
 /// The same for a loop that looks at the clock or varies its sleeps, whose later rounds are less exact.
-pub const REPEATS_MAX: u32 = 100;
-/// A loop with more calls in its probe counts as endless.
-pub const PROBE_STEPS: u32 = 10_000;
+const REPEATS_MAX: u32 = 100;
+/// A loop with more calls counts as endless.
+const PROBE_STEPS: u32 = 10_000;
 /// A parked loop that looks at the clock lets this part of its age pass in a round.
 const AGE_PER_ROUND: u64 = 64;
 const ROUND_MS_MAX: u64 = 86_400_000;
 
-/// What earlier runs have found out about the loops of a test.
 #[derive(Default)]
 pub struct KnownLoops {
-    /// The number of tries of each call whose loop gives up, by the name of the call.
+    /// The number of tries of each call whose loop gives up.
     pub tries: BTreeMap<u64, u32>,
-    /// The round from which an actor is parked in a loop that was probed. It is `u32::MAX` if the loop ends.
-    pub(super) parked_from: BTreeMap<Loop, u32>,
-}
-
-/// A loop of one actor.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Loop {
-    pub actor: ActorId,
-    /// Hash of the stack at a call in the loop.
-    pub stack: u64,
-}
-
-/// A repeated call after which its actor has left the loop, although no store had changed.
-pub struct GivenUp {
-    pub name: u64,
-    pub tries: u32,
+    /// What probes have found for an actor and a stack: the round from which the actor is parked.
+    parked_from: BTreeMap<(ActorId, u64), u32>,
 }
 
 #[derive(Clone, Copy)]
@@ -58,178 +39,196 @@ pub enum Loops<'a> {
 /// The calls of an actor since a store has changed.
 #[derive(Default)]
 pub struct Rounds {
-    /// How often it has made each call, by the name of the call.
-    repeats: BTreeMap<u64, u32>,
-    /// For each call of an endless loop, the number of repeats at which the actor is parked.
+    /// How often it has made each call.
+    pub repeats: BTreeMap<u64, u32>,
+    /// For each call of an endless loop, the number at which the actor is parked.
     limits: BTreeMap<u64, u32>,
     /// Time of its first look at the clock in a loop that is cut.
-    watches_since_ms: Option<u64>,
+    pub watches_since_ms: Option<u64>,
     /// Length of its latest sleep in such a loop.
-    sleep_ms: u64,
-    /// Time at which it was parked, or last released for a round.
-    released_ms: u64,
-    /// Length of the run at that time.
-    released_at_length: u64,
+    pub sleep_ms: u64,
+    /// The length and the time of the run when it was last let go.
+    released: (u64, u64),
 }
 
 impl Rounds {
-    pub fn count(&mut self, name: u64) {
-        *self.repeats.entry(name).or_default() += 1;
-    }
-
-    pub fn repeats_of(&self, name: u64) -> u32 {
-        self.repeats.get(&name).copied().unwrap_or(0)
-    }
-
     /// Returns the first time from `at_ms` on at which a parked loop would not be asleep.
     fn awake_ms(&self, at_ms: u64) -> u64 {
-        let passed_ms = at_ms - self.released_ms;
-        self.released_ms + passed_ms.next_multiple_of(self.sleep_ms.max(1))
+        self.released.1 + (at_ms - self.released.1).next_multiple_of(self.sleep_ms.max(1))
     }
 }
 
+pub struct Probe {
+    actor: ActorId,
+    steps: u32,
+    /// The latest step at each stack that has repeated often.
+    stacks: BTreeMap<u64, u32>,
+    sleeps_ms: BTreeSet<u64>,
+}
+
 impl Actor {
-    /// Returns how often the actor has already made the call for which it waits.
-    fn repeats(&self) -> u32 {
-        self.waits.first().map_or(0, |wait| self.rounds.repeats_of(wait.name))
+    pub(super) fn repeats(&self) -> u32 {
+        self.waits
+            .first()
+            .and_then(|wait| self.rounds.repeats.get(&wait.name))
+            .copied()
+            .unwrap_or(0)
     }
 
-    /// Returns the number of repeats of that call at which the actor is parked, if its loop is endless.
+    pub(super) fn is_cut(&self, loops: Loops) -> bool {
+        let (Loops::Cut(known), repeats) = (loops, self.repeats()) else { return false };
+        repeats >= FREE_REPEATS && known.tries.get(&self.waits[0].name) != Some(&(repeats + 1))
+    }
+
     fn limit(&self) -> Option<u32> {
         self.rounds.limits.get(&self.waits.first()?.name).copied()
-    }
-
-    pub(super) fn is_parked(&self) -> bool {
-        self.limit().is_some_and(|limit| self.repeats() >= limit)
-    }
-
-    /// Returns true if the actor's next call has no choices.
-    pub(super) fn is_cut(&self, loops: Loops) -> bool {
-        let Loops::Cut(known) = loops else { return false };
-        if self.repeats() < FREE_REPEATS {
-            return false;
-        }
-        let is_last_try = known.tries.get(&self.waits[0].name) == Some(&(self.repeats() + 1));
-        !is_last_try
     }
 }
 
 impl Run {
-    /// Records a call that had no choices: the report names its loop, and parking needs its pace.
-    pub(super) fn record_cut_call(&mut self, id: ActorId, call: &Call) {
-        let actor = &mut self.actors[id];
-        match call.operation {
-            Operation::Now => {
-                actor.rounds.watches_since_ms.get_or_insert(self.stores.elapsed_ms);
-            }
-            // A timer beside another call is a timeout, which that call may end early.
-            Operation::Sleep if actor.waits.is_empty() => {
-                actor.rounds.sleep_ms = call.wait_ms.unwrap_or(0);
-            }
-            _ => {}
-        }
-        if !self.cut_loops.contains(&actor.stack) {
-            self.cut_loops.push(actor.stack);
-        }
+    pub(super) fn is_parked(&self, id: ActorId) -> bool {
+        self.actors[id].limit().is_some_and(|limit| self.actors[id].repeats() >= limit)
     }
 
-    /// Returns the loop of the latest step, if it is long and has no limit.
-    pub(super) fn long_loop(&self) -> Option<Loop> {
+    /// Returns the actor of the latest step with its stack, if it is in a long loop that has no limit.
+    fn long_loop(&self) -> Option<(ActorId, u64)> {
         let actor = &self.actors[self.last];
-        let watches_clock = actor.rounds.watches_since_ms.is_some();
-        let least = if watches_clock { REPEATS_MAX } else { REPEATS_BEFORE_PROBE };
+        let least = actor.rounds.watches_since_ms.map_or(REPEATS_BEFORE_PROBE, |_| REPEATS_MAX);
         let is_long = !actor.has_ended && actor.repeats() >= least && actor.limit().is_none();
-        is_long.then_some(Loop { actor: self.last, stack: actor.stack })
+        is_long.then_some((self.last, actor.stack))
     }
 
-    /// Returns the move that parks the actor of the latest step, if its loop is endless.
     pub(super) fn parking(&self, loops: Loops) -> Option<Move> {
-        let long_loop = self.long_loop()?;
-        let repeats = self.actors[self.last].repeats();
+        let place = self.long_loop()?;
         let is_endless = match loops {
-            Loops::Cut(known) => {
-                known.parked_from.get(&long_loop).is_some_and(|first| repeats >= *first)
-            }
+            Loops::Cut(known) => known
+                .parked_from
+                .get(&place)
+                .is_some_and(|it| self.actors[self.last].repeats() >= *it),
             Loops::Uncut => true,
         };
-        // A loop that ended in its probe may still be endless in this run.
-        let outlasts_probe = repeats > REPEATS_MAX + PROBE_STEPS;
-        (is_endless || outlasts_probe).then_some(Move::Park(self.last))
+        (is_endless || self.actors[self.last].repeats() > REPEATS_MAX + PROBE_STEPS)
+            .then_some(Move::Park(self.last))
     }
 
     pub(super) fn park(&mut self, id: ActorId) {
-        let rounds = &self.actors[id].rounds;
-        if rounds.limits.is_empty() && rounds.watches_since_ms.is_some() {
-            self.tell_remark(id, "(skips rounds from here on, so it may end 2 % late)");
+        if self.actors[id].rounds.limits.is_empty()
+            && self.actors[id].rounds.watches_since_ms.is_some()
+        {
+            self.tell(Some(id), None, None, |_| {
+                "(skips rounds from here on, so it may end 2 % late)".to_owned()
+            });
         }
         let actor = &mut self.actors[id];
         actor.rounds.limits.insert(actor.waits[0].name, actor.repeats());
-        actor.rounds.released_ms = self.stores.elapsed_ms;
-        actor.rounds.released_at_length = self.length;
-    }
-
-    /// Returns the time of the next round of a parked actor, if that may end its loop.
-    ///
-    /// `event_ms` is the time at which something else happens.
-    pub(super) fn next_round_ms(&self, id: ActorId, event_ms: u64) -> Option<u64> {
-        if !self.actors[id].is_parked() {
-            return None;
-        }
-        let rounds = &self.actors[id].rounds;
-        let now_ms = self.stores.elapsed_ms;
-        // Another actor may have set a variable.
-        if rounds.released_at_length != self.length {
-            return Some(rounds.awake_ms(now_ms));
-        }
-
-        // Otherwise only the clock can end the loop. The older the loop, the more rounds it skips.
-        let age_ms = rounds.released_ms.saturating_sub(rounds.watches_since_ms?);
-        // The steps shrink before the event, so that the loop still ends on the right side of it.
-        let half_way_ms = event_ms.saturating_sub(rounds.released_ms) / 2;
-        let step_ms = (age_ms / AGE_PER_ROUND).min(half_way_ms);
-        // The round's own sleep is a part of the step. Without one, time has to pass here.
-        let least_ms = u64::from(rounds.sleep_ms == 0);
-        let skipped_ms = step_ms.saturating_sub(rounds.sleep_ms).clamp(least_ms, ROUND_MS_MAX);
-        Some(rounds.awake_ms(now_ms.max(rounds.released_ms + skipped_ms)))
-    }
-
-    /// Lets a parked actor make each call of its loop once more.
-    pub(super) fn release(&mut self, id: ActorId, at_ms: u64) {
-        self.advance_to(at_ms);
-        let rounds = &mut self.actors[id].rounds;
-        for (name, limit) in &mut rounds.limits {
-            *limit = rounds.repeats[name] + 1;
-        }
-        rounds.released_ms = at_ms;
-        rounds.released_at_length = self.length;
-    }
-
-    /// Returns the step of a parked actor for when nothing else can happen.
-    pub(super) fn last_resort(&self) -> Option<Move> {
-        let can_step = |id: &ActorId| self.ready_call(*id).is_some() || self.wake_ms(*id).is_some();
-        let id = self.living().filter(can_step).min_by_key(|id| self.actors[*id].repeats())?;
-        Some(Move::Step(id, Fate::Spun))
+        actor.rounds.released = (self.length, self.stores.elapsed_ms);
     }
 
     /// Lets all loops start over, because a store has changed. A parked actor first ends its sleep.
     pub(super) fn restart_loops(&mut self) {
-        for actor in &mut self.actors[1..] {
-            if actor.is_parked() {
-                actor.paused_until_ms = actor.rounds.awake_ms(self.stores.elapsed_ms);
+        for id in 1..self.actors.len() {
+            let is_parked = self.is_parked(id);
+            let rounds = std::mem::take(&mut self.actors[id].rounds);
+            if is_parked {
+                self.actors[id].paused_until_ms = rounds.awake_ms(self.stores.elapsed_ms);
             }
-            actor.rounds = Rounds::default();
         }
+    }
+
+    /// Returns the time of the next round of a parked actor, if that may end its loop. `event_ms` is
+    /// the time at which something else happens.
+    pub(super) fn next_round_ms(&self, id: ActorId, event_ms: u64) -> Option<u64> {
+        let (rounds, now_ms) = (&self.actors[id].rounds, self.stores.elapsed_ms);
+        if !self.is_parked(id) {
+            return None;
+        } else if rounds.released.0 != self.length {
+            // Another actor may have set a variable.
+            return Some(rounds.awake_ms(now_ms));
+        }
+        // The steps shrink before the event, so that the loop still ends on the right side of it.
+        let at_ms = rounds.released.1;
+        let step_ms = at_ms.saturating_sub(rounds.watches_since_ms?) / AGE_PER_ROUND;
+        let step_ms =
+            step_ms.min(event_ms.saturating_sub(at_ms) / 2).saturating_sub(rounds.sleep_ms);
+        let step_ms = step_ms.clamp(u64::from(rounds.sleep_ms == 0), ROUND_MS_MAX);
+        Some(rounds.awake_ms(now_ms.max(at_ms + step_ms)))
+    }
+
+    pub(super) fn release(&mut self, id: ActorId, at_ms: u64) {
+        self.advance_to(at_ms);
+        let Rounds { repeats, limits, released, .. } = &mut self.actors[id].rounds;
+        limits.iter_mut().for_each(|(name, limit)| *limit = repeats[name] + 1);
+        *released = (self.length, at_ms);
+    }
+
+    /// Returns the step of a parked actor for when nothing else can happen.
+    pub(super) fn last_resort(&self) -> Option<Move> {
+        let looping = self
+            .living()
+            .filter(|id| self.ready_call(*id).is_some() || self.wake_ms(*id).is_some());
+        looping.min_by_key(|id| self.actors[*id].repeats()).map(|id| Move::Step(id, Fate::Spun))
     }
 
     /// Records the loops that an actor has left although no other has changed a store.
     pub(super) fn record_given_up(&mut self, id: ActorId) {
-        let rounds = &self.actors[id].rounds;
-        for (&name, &tries) in &rounds.repeats {
-            // A parked loop has skipped rounds, so its count means nothing.
-            let is_exact = tries < REPEATS_BEFORE_PROBE || rounds.limits.is_empty();
-            if tries > FREE_REPEATS && is_exact {
-                self.given_up.push(GivenUp { name, tries });
-            }
+        let Rounds { repeats, limits, .. } = &self.actors[id].rounds;
+        let is_counted = |count: u32| {
+            count > FREE_REPEATS && (count < REPEATS_BEFORE_PROBE || limits.is_empty())
+        };
+        self.given_up.extend(
+            repeats.iter().map(|(name, count)| (*name, *count)).filter(|it| is_counted(it.1)),
+        );
+    }
+
+    /// Returns true if the rest of the run is a probe. Starts one at a long loop that is unknown.
+    pub fn probes(&mut self, known: &KnownLoops) -> bool {
+        if let Some((actor, _)) = self.long_loop().filter(|it| !known.parked_from.contains_key(it))
+        {
+            self.probe.get_or_insert(Probe {
+                actor,
+                steps: 0,
+                stacks: BTreeMap::new(),
+                sleeps_ms: BTreeSet::new(),
+            });
         }
+        self.probe.is_some()
+    }
+
+    /// Answers the next call of the probe's actor, or else stops the run.
+    pub fn continue_probe(&mut self) -> Option<ActorId> {
+        let (id, long_loop) = (self.probe.as_ref()?.actor, self.long_loop());
+        let timer = self.actors[id].waits.iter().position(|wait| wait.until_ms.is_some());
+        let (index, probe) = (self.ready_call(id).or(timer), self.probe.as_mut()?);
+        probe.stacks.extend(long_loop.map(|(_, stack)| (stack, probe.steps)));
+        let is_over = probe.steps == PROBE_STEPS || self.stores.changes != self.counted_changes;
+        let Some(index) = index.filter(|_| !is_over && !self.actors[id].has_ended) else {
+            self.fail("the probe of a loop is over".to_owned());
+            return None;
+        };
+        probe.steps += 1;
+        let actor = &mut self.actors[id];
+        *actor.rounds.repeats.entry(actor.waits[0].name).or_default() += 1;
+        let wait = actor.waits.remove(index);
+        probe.sleeps_ms.extend(wait.call.wait_ms);
+        let answer = self.stores.execute(id, &wait.call);
+        self.deliver(id, wait, answer);
+        Some(id)
+    }
+
+    /// Returns true if the run was a probe, and records what it has found.
+    pub fn end_probe(&mut self, known: &mut KnownLoops) -> bool {
+        let Some(Probe { actor, steps, stacks, sleeps_ms }) = self.probe.take() else {
+            return false;
+        };
+        for (stack, latest) in stacks {
+            let is_endless = steps == PROBE_STEPS && latest + REPEATS_MAX > steps;
+            let first = if sleeps_ms.len() > 1 { REPEATS_MAX } else { REPEATS_BEFORE_PROBE };
+            known.parked_from.entry((actor, stack)).or_insert(if is_endless {
+                first
+            } else {
+                u32::MAX
+            });
+        }
+        !matches!(self.stop, Some(Stop::Invalid(_)))
     }
 }

@@ -1,12 +1,8 @@
 //! How time passes while an actor could go on: in its call, or in a pause.
-//!
-//! Time has endlessly many values, but only a few make a difference: those at which a timer fires or an
-//! entry expires, and the last moment before an expiry. Each move ends at one of them.
 
 use super::Run;
-use super::kinds::{Fault, Move};
+use super::kinds::{Move, PAUSE};
 use crate::core::explore::call::ActorId;
-use crate::core::explore::stores::Expired;
 use crate::core::explore::story::seconds;
 
 /// A pause for actors that compare times themselves.
@@ -22,25 +18,24 @@ pub struct Rules {
 
 impl Rules {
     pub fn in_words(self) -> String {
-        let latency = seconds(self.latency_ms);
-        let pause = match self.pause_ms_max {
-            Some(pause_ms) => seconds(pause_ms),
-            None => format!("{} or any deadline", seconds(LONG_PAUSE_MS)),
-        };
-        format!("a timer within {latency} can fire during a call, and a pause lasts up to {pause}")
+        let usual = || format!("{} or any deadline", seconds(LONG_PAUSE_MS));
+        let pause = self.pause_ms_max.map_or_else(usual, seconds);
+        format!(
+            "a timer within {} can fire during a call, and a pause lasts up to {pause}",
+            seconds(self.latency_ms)
+        )
     }
 }
 
 impl Run {
     pub(super) fn advance_to(&mut self, at_ms: u64) {
-        // The latency of a call counts from the time at which it can be answered.
         for id in 1..self.actors.len() {
             if !self.can_go_on(id) {
                 self.actors[id].ready_ms = at_ms;
             }
         }
-        for Expired { store, key } in self.stores.advance_to(at_ms) {
-            self.tell_event(Some(store), |teller| format!("{} expires", teller.key(&key)));
+        for (store, key) in self.stores.advance_to(at_ms) {
+            self.tell(None, Some(store), None, |teller| format!("{} expires", teller.key(&key)));
         }
     }
 
@@ -49,68 +44,51 @@ impl Run {
         if ready.contains(&self.last) && self.keeps_turn() {
             return Vec::new();
         }
-        // The call that has been ready for longest must end within the latency.
         let since_ms = ready.iter().map(|id| self.actors[*id].ready_ms).min().unwrap_or(0);
         let period = self.stores.elapsed_ms + 1..=since_ms + self.rules.latency_ms;
-
-        let mut wakes = Vec::new();
-        for actor in self.living() {
-            let is_asleep = self.ready_call(actor).is_none() && !self.actors[actor].is_parked();
-            if is_asleep
-                && let Some(at_ms) = self.wake_ms(actor)
-                && period.contains(&at_ms)
-            {
-                wakes.push(Move::Wake { actor, at_ms });
-            }
-        }
-        if let Some(deadline_ms) = self.stores.next_deadline() {
-            for at_ms in [deadline_ms, last_moment_before(deadline_ms)] {
-                if period.contains(&at_ms) {
-                    wakes.push(Move::Linger { at_ms });
-                }
-            }
-        }
-        wakes
+        let sleepers =
+            self.living().filter(|id| self.ready_call(*id).is_none() && !self.is_parked(*id));
+        let timers = sleepers.filter_map(|id| Some((Some(id), self.wake_ms(id)?)));
+        let deadline = self.stores.next_deadline();
+        let last_moment = deadline.map(last_moment_before);
+        let timers =
+            timers.chain(deadline.into_iter().chain(last_moment).map(|at_ms| (None, at_ms)));
+        timers
+            .filter(|(_, at_ms)| period.contains(at_ms))
+            .map(|(id, at_ms)| Move::Wake(id, at_ms))
+            .collect()
     }
 
-    /// Lets the calls of the ready actors take until a time.
     pub(super) fn slow_down(&mut self, until_ms: u64) {
         let time_ms = until_ms - self.stores.elapsed_ms;
-        self.tell_event(None, |_| format!("{} pass while calls are under way", seconds(time_ms)));
+        self.tell(None, None, None, |_| {
+            format!("{} pass while calls are under way", seconds(time_ms))
+        });
         self.advance_to(until_ms);
     }
 
     /// Returns the times at which something changes that a paused actor may rely on.
-    ///
-    /// With `is_timed`, an actor may notice a pause by its clock alone.
     pub(super) fn ends_of_pauses(&self, is_timed: bool) -> Vec<u64> {
-        let now_ms = self.stores.elapsed_ms;
-        let mut deadlines: Vec<_> = self.stores.deadlines().collect();
+        let (now_ms, locks) = (self.stores.elapsed_ms, &self.stores.locks);
+        let mut deadlines = Vec::from_iter(self.stores.deadlines());
         let mut ends = Vec::new();
         for id in self.living() {
-            ends.extend(self.wake_ms(id));
-            ends.push(self.actors[id].paused_until_ms);
-            for lock in self.stores.locks_held_by(id) {
-                let lock = &self.stores.locks[lock];
-                // The entry gets this deadline when the pause begins.
-                deadlines.push(now_ms + lock.life_ms);
+            ends.extend(self.wake_ms(id).into_iter().chain([self.actors[id].paused_until_ms]));
+            let held = (0..locks.len())
+                .filter(|it| locks[*it].holder == id && self.stores.end_of_lock(*it).is_none());
+            for lock in held {
+                deadlines.push(now_ms + locks[lock].life_ms);
                 // The holder still has its lock after this pause, which only a clock can notice.
-                if is_timed {
-                    ends.push(last_moment_before(now_ms + lock.ttl_ms));
-                }
+                let last_moment = last_moment_before(now_ms + locks[lock].ttl_ms);
+                ends.extend(is_timed.then_some(last_moment));
             }
         }
-        for deadline_ms in deadlines {
-            ends.extend([last_moment_before(deadline_ms), deadline_ms]);
-        }
-        if is_timed {
-            ends.push(now_ms + self.rules.pause_ms_max.unwrap_or(LONG_PAUSE_MS));
-        }
-
-        if let Some(longest_ms) = self.rules.pause_ms_max {
-            for at_ms in &mut ends {
-                *at_ms = (now_ms + longest_ms).min(*at_ms);
-            }
+        ends.extend(deadlines.iter().copied().map(last_moment_before));
+        ends.extend(deadlines);
+        let longest_ms = self.rules.pause_ms_max;
+        ends.extend(is_timed.then_some(now_ms + longest_ms.unwrap_or(LONG_PAUSE_MS)));
+        if let Some(longest_ms) = longest_ms {
+            ends.iter_mut().for_each(|at_ms| *at_ms = (now_ms + longest_ms).min(*at_ms));
         }
         ends.retain(|at_ms| *at_ms > now_ms);
         ends.sort_unstable();
@@ -118,22 +96,21 @@ impl Run {
         ends
     }
 
-    /// Lets one actor, or else all, stand still until a time.
     pub(super) fn pause(&mut self, actor: Option<ActorId>, until_ms: u64) {
-        self.faults[Fault::Pause] += 1;
+        self.faults[PAUSE] += 1;
         let pause_ms = until_ms - self.stores.elapsed_ms;
-        let verb = if actor.is_some() { "pauses" } else { "all pause" };
-        self.tell_fault(actor, || format!("{verb} for {}", seconds(pause_ms)));
-
-        let paused = match actor {
-            Some(id) => id..id + 1,
-            None => 1..self.actors.len(),
-        };
-        for id in paused {
+        if self.is_told() {
+            let fault = format!(
+                "{} for {}",
+                if actor.is_some() { "pauses" } else { "all pause" },
+                seconds(pause_ms)
+            );
+            self.tell(actor, None, Some(&fault), |_| String::new());
+        }
+        for id in actor.map_or(1..self.actors.len(), |id| id..id + 1) {
             self.stores.pause_holder(id, pause_ms);
             self.actors[id].ready_ms = until_ms;
         }
-        // During the pause of one actor, the others go on, and time passes in their moves.
         match actor {
             Some(id) => self.actors[id].paused_until_ms = until_ms,
             None => self.advance_to(until_ms),

@@ -21,13 +21,12 @@ use raft::eraftpb::{Entry, EntryType};
 use super::Node;
 use super::apply::encode_origin;
 use super::writes::{EncodedCommand, ProposedEntry};
-use crate::core::kv::{Action, Command, CommandResult, LogEntry, encode_command};
+use crate::core::kv::{Action, Command, CommandResult, LogEntry, Write, encode_command};
 use crate::core::raft::log_time::LeaderClock;
 use crate::core::raft::message::ForwardRejection;
 use crate::core::raft::request::{Failure, FailureReason, RequestId, RequestOrigin, Success};
 use crate::core::raft::{Now, RaftId};
 use crate::core::types::clock::UnixMillis;
-use crate::core::types::entry::Deadline;
 use crate::core::types::limits::{
     RAFT_INFLIGHT_MESSAGES_MAX, RAFT_MESSAGE_BYTES_MAX, RAFT_STAMP_PERIOD_MS,
     RAFT_UNCOMMITTED_BYTES_MAX, REMOVALS_MAX, crossed, limit, reaches,
@@ -174,23 +173,23 @@ impl Node {
             self.leadership.ok_or(ForwardRejection::NotLeader(self.leader_id()))?;
         let has_just_resumed = clock.timestamp(now) < resumed_at.after(self.options.election_ms());
         let (mut command, clocks) = (command.decode(), self.wall_clocks(now));
-        for proposed in command.action.proposed_ttls() {
-            let Some(deadline) = proposed.ttl.deadline() else { continue };
-            let is_marked_as_kept = matches!(proposed.ttl.rule(), Deadline::Kept(_));
-            let kept = self.machine.kept_deadline(&proposed, clock.lag_ms);
+        for write in command.action.writes_mut() {
+            let Write::Put { ttl: Some(ttl), .. } = *write else { continue };
+            let Some(deadline) = ttl.deadline() else { continue };
+            let kept = self.machine.kept_deadline(write, clock.lag_ms);
             let logged = match kept {
                 // The condition will fail, or a follower has applied the entry before the leader.
                 // If that entry is newer than the lag, the client has read it with this lag.
-                None if is_marked_as_kept => (lag_index <= self.applied_index).then_some(deadline),
+                None if ttl.is_kept() => (lag_index <= self.applied_index).then_some(deadline),
                 kept => clock.logged_deadline(deadline, kept, &clocks, now),
             };
             let logged = logged.ok_or(ForwardRejection::Busy)?;
             // A message from before a sleep looks like a slow clock.
-            let is_new_deadline = !is_marked_as_kept && kept.is_none();
+            let is_new_deadline = !ttl.is_kept() && kept.is_none();
             if is_new_deadline && logged != deadline && has_just_resumed {
                 return Err(ForwardRejection::Busy);
             }
-            *proposed.ttl = proposed.ttl.with_rule(Deadline::At(logged));
+            write.set_deadline(logged);
         }
         Ok(EncodedCommand::new(&command, encode_command(&command)))
     }

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::Node;
-use crate::core::kv::{Command, decode_command};
+use crate::core::kv::{Command, Write, decode_command};
 use crate::core::raft::Now;
 use crate::core::raft::message::{Body, ForwardRejection};
 use crate::core::raft::request::{
@@ -95,8 +95,11 @@ impl Proposal {
 impl EncodedCommand {
     pub fn new(command: &Command, bytes: Bytes) -> Self {
         let action = &command.action;
-        let expiring_puts = action.ttls().count();
-        let has_deadlines = action.ttls().any(|(_, ttl)| ttl.deadline().is_some());
+        let expires = |write: &&Write| matches!(write, Write::Put { ttl: Some(_), .. });
+        let expiring_puts = action.writes().iter().filter(expires).count();
+        let has_deadlines = action.writes().iter().any(
+            |write| matches!(write, Write::Put { ttl: Some(ttl), .. } if ttl.deadline().is_some()),
+        );
         Self { bytes, has_deadlines, put_bytes: action.put_bytes(), expiring_puts }
     }
 

@@ -17,7 +17,7 @@ const BATCH_ENTRIES_MAX: usize = 3;
 /// A folder, and for each index its write and the state after it.
 struct Written {
     disk: MemDisk,
-    history: BTreeMap<u64, (QualifiedKey, StateMachine)>,
+    history: BTreeMap<u64, (Write, StateMachine)>,
 }
 
 fn key(number: u8) -> QualifiedKey {
@@ -29,22 +29,21 @@ fn value_of(machine: &StateMachine, key: &QualifiedKey) -> Option<Encoded> {
     machine.record(key, UnixMillis(0)).map(|record| record.value.clone())
 }
 
-fn random_write(random: &mut Rng, index: u64, machine: &StateMachine, adds: bool) -> Action {
+fn random_write(random: &mut Rng, index: u64, machine: &StateMachine, adds: bool) -> Write {
     let key = key(random.u8(..KEYS));
     let value = Encoded::new(&format!("{index} ").repeat(random.usize(1..120)).into()).unwrap();
     let version =
         machine.stored(&key).filter(|_| random.bool()).map_or(machine.position(), |it| it.version);
-    let write = match random.u8(..if adds { 8 } else { 6 }) {
+    match random.u8(..if adds { 8 } else { 6 }) {
         6 | 7 => {
-            let increment = Increment { by: index.cast_signed(), ttl: None, keeps_deadline: true };
-            return Action::Increment { key, increment, make_room: false };
+            let value = Encoded::of_integer(index.cast_signed());
+            Write::Put { key, value, ttl: None, condition: Increment::condition(true) }
         }
         5 => Write::Put { key, value, ttl: None, condition: Condition::Version(version) },
         0 => Write::Delete { key, if_version: None },
         1 => Write::Put { key, value, ttl: None, condition: Condition::Absent },
         _ => Write::Put { key, value, ttl: None, condition: Condition::None },
-    };
-    Action::Write { write, make_room: false }
+    }
 }
 
 fn write_folder(random: &mut Rng, first: StateMachine, adds: bool) -> Written {
@@ -57,8 +56,8 @@ fn write_folder(random: &mut Rng, first: StateMachine, adds: bool) -> Written {
     for round in 0..16 {
         let mut batch = Batch { reset: (round == 0).then_some((1, 1)), ..Batch::default() };
         for index in (state.index + 1..).take(random.usize(1..=BATCH_ENTRIES_MAX)) {
-            let command = Command::new(random_write(random, index, &state.machine, adds));
-            let key = command.action.keys().next().unwrap().clone();
+            let write = random_write(random, index, &state.machine, adds);
+            let command = Command::new(Action::Write { write: write.clone(), make_room: false });
             let is_switch = state.machine.format() < SHAPES_FORMAT;
             let data = match is_switch {
                 true => LogEntry::format_switch(UnixMillis(index), SHAPES_FORMAT).into(),
@@ -66,7 +65,7 @@ fn write_folder(random: &mut Rng, first: StateMachine, adds: bool) -> Written {
             };
             let entry = StoredEntry { index, term: 1, data, ..StoredEntry::default() };
             apply_entry(&mut state, &entry).unwrap();
-            history.extend((!is_switch).then(|| (index, (key, state.machine.clone()))));
+            history.extend((!is_switch).then(|| (index, (write, state.machine.clone()))));
             batch.entries.push(entry);
         }
         storage.write(&batch).unwrap();
@@ -96,7 +95,7 @@ fn check_salvage(written: &Written, what: &str, disk: MemDisk) -> Report {
     let (_, last_state) = written.history.values().next_back().unwrap();
     for key in (0..KEYS).map(key) {
         let saved = value_of(&machine, &key);
-        let mut writes = written.history.iter().filter(|(_, (written, _))| *written == key);
+        let mut writes = written.history.iter().filter(|(_, (write, _))| *write.key() == key);
         let has_existed = writes.clone().any(|(_, (_, state))| value_of(state, &key) == saved);
         assert!(saved.is_none() || has_existed, "{what}: {key:?} never had its value");
         let last = writes.next_back();

@@ -1,4 +1,4 @@
-//! Derives abstract steps from the inputs, the outputs and the visible state of one node.
+//! Derives abstract events from the inputs, the outputs and the visible state of one node.
 //!
 //! The observer checks no rules. It also translates a forbidden change into a step, so that
 //! `RaftSpec` can reject it.
@@ -9,8 +9,8 @@ use raft::eraftpb::{ConfChangeType, ConfState, Entry, Message, MessageType};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::configuration::{Change, Configuration};
+use super::event::{self, Content, Event};
 use super::log::EntryId;
-use super::message::{self, Content};
 use super::step::{Action, Saved, Step};
 use crate::core::raft::node::{decode_change, has_command};
 use crate::core::raft::{
@@ -18,10 +18,10 @@ use crate::core::raft::{
     Success,
 };
 
-/// Translates the inputs of one node into steps, one input at a time.
+/// Translates the inputs of one node into events, one input at a time.
 ///
 /// Before the node handles a message, a request or a sync, record that input. Afterwards, record
-/// every output and call [`Observer::steps`]. The observer is then ready for
+/// every output and call [`Observer::events`] or [`Observer::steps`]. The observer is then ready for
 /// the next input, and equivalent to a new one.
 #[derive(Debug, Default)]
 pub struct Observer {
@@ -32,8 +32,8 @@ pub struct Observer {
     /// Actions of the input itself, followed by those derived so far.
     actions: Vec<Action>,
     received: Option<Received>,
-    received_message: Option<message::Message>,
-    sent_messages: Vec<message::Message>,
+    received_message: Option<event::Message>,
+    sent_messages: Vec<event::Message>,
     writes: Vec<Action>,
     state_changes: Vec<Action>,
     messages_and_responses: Vec<Action>,
@@ -204,12 +204,21 @@ impl Observer {
         });
     }
 
-    /// Returns what `node` has done for the input, each step after those that it depends on.
+    /// Returns the steps among the [`Self::events`].
     pub fn steps(&mut self, node: &Node) -> Vec<Step> {
+        let steps = self.events(node).into_iter().filter_map(|event| match event {
+            Event::Step(step) => Some(step),
+            Event::Sent(_) | Event::Received(_) => None,
+        });
+        steps.collect()
+    }
+
+    /// Returns what `node` has done for the input, each event after those that it depends on.
+    pub fn events(&mut self, node: &Node) -> Vec<Event> {
         let after = View::of(node);
         self.derive_election(node.id(), after);
         // A node takes the term of a message before it looks at the content.
-        self.actions.extend(self.received_message.take().map(Action::Received));
+        let steps_before_message = self.actions.len();
         self.derive_log_change(node, after);
         self.derive_commits_and_applies(node, after);
 
@@ -222,8 +231,13 @@ impl Observer {
         self.before = after;
         self.received = None;
 
-        self.actions.extend(self.sent_messages.drain(..).map(Action::Sent));
-        self.actions.drain(..).map(|action| Step { node: node.id(), action }).collect()
+        let mut events = Vec::with_capacity(self.actions.len() + self.sent_messages.len() + 1);
+        let mut steps = self.actions.drain(..).map(|action| Step { node: node.id(), action });
+        events.extend(steps.by_ref().take(steps_before_message).map(Event::Step));
+        events.extend(self.received_message.take().map(Event::Received));
+        events.extend(steps.map(Event::Step));
+        events.extend(self.sent_messages.drain(..).map(Event::Sent));
+        events
     }
 
     fn derive_election(&mut self, own_id: RaftId, after: View) {
@@ -355,7 +369,7 @@ fn entry_at(node: &Node, index: u64) -> EntryId {
 }
 
 /// Returns what a message says about commits or reads, or None if it says nothing about them.
-fn abstract_message(envelope: &Envelope, message: &Message) -> Option<message::Message> {
+fn abstract_message(envelope: &Envelope, message: &Message) -> Option<event::Message> {
     let Message { index, commit, .. } = *message;
     let heartbeat_context = (!message.context.is_empty()).then(|| xxh3_64(&message.context));
     let read_context = || message.entries.first().map(|entry| xxh3_64(&entry.data));
@@ -381,7 +395,7 @@ fn abstract_message(envelope: &Envelope, message: &Message) -> Option<message::M
         }
         _ => return None,
     };
-    Some(message::Message::new(envelope.from, envelope.to, message.term, content))
+    Some(event::Message::new(envelope.from, envelope.to, message.term, content))
 }
 
 fn entries_of(message: &Message) -> Vec<EntryId> {

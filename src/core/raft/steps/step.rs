@@ -5,7 +5,6 @@ use std::fmt;
 
 use super::configuration::{Change, Configuration};
 use super::log::EntryId;
-use super::message::Message;
 use crate::core::raft::{RaftId, RequestId};
 
 /// Action of one node.
@@ -61,11 +60,6 @@ pub enum Action {
     ReceiveAcknowledgement { from: RaftId, index: u64 },
     /// The node sends another message that carries its term, such as a heartbeat.
     Send { to: RaftId, term: u64, kind: &'static str },
-
-    /// The node sends news of commits or reads. Another step of the same input may describe that message too.
-    Sent(Message),
-    /// The node handles such news, after it has entered the term of the message if it does so.
-    Received(Message),
 
     /// The node changes its commit index.
     Commit { index: u64 },
@@ -143,12 +137,6 @@ fn describe_action(action: &Action, name: &dyn Fn(RaftId) -> String) -> String {
             format!("learns that {} has index {index}", name(*from))
         }
         Action::Send { to, term, kind } => format!("sends {kind} to {} in term {term}", name(*to)),
-        Action::Sent(Message { to, term, content, .. }) => {
-            format!("sends {} {content} in term {term}", name(*to))
-        }
-        Action::Received(Message { from, term, content, .. }) => {
-            format!("receives from {} {content} in term {term}", name(*from))
-        }
         Action::Commit { index } => format!("commits index {index}"),
         Action::Apply { entry, changes: None } => format!("applies {entry}"),
         Action::Apply { entry, .. } => format!("applies the membership change in {entry}"),

@@ -169,8 +169,7 @@ impl SplitEncoding {
         if let Some(encoding) = value.as_table().and_then(Table::encoding) {
             return Ok(encoding.clone());
         }
-        let mut plain = Writer::with_capacity(size_hint(value));
-        let mut shape = Writer::new();
+        let (mut plain, mut shape) = (Writer::with_capacity(size_hint(value)), Writer::new());
         encode(&mut plain, value, 0)?;
         if value.has_shape() {
             encode_shape(&mut shape, value);
@@ -263,9 +262,7 @@ fn encode_shape(writer: &mut Writer, value: &Value) {
         }
         return;
     };
-    let mut parts = Writer::new();
-    let mut part = Writer::new();
-    let mut part_count = 0;
+    let (mut parts, mut part, mut part_count) = (Writer::new(), Writer::new(), 0);
     for (key, member) in table.members() {
         part.clear();
         match member {
@@ -305,7 +302,7 @@ mod tests {
         let encoded = Encoded::new(value).expect("within the limits");
         assert_eq!(Encoded::from_bytes(encoded.as_bytes().clone()).as_ref(), Ok(&encoded));
         assert_eq!(encoded.decode(), *value);
-        crate::core::types::hex::encode(encoded.as_bytes())
+        encoded.as_bytes().iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
     /// The encoding is stored on disk, so any change to it needs a new format version.

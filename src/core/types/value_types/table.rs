@@ -198,8 +198,7 @@ impl Table {
     /// # Panics
     /// If the key is NaN.
     pub fn insert_null(&mut self, key: impl Into<TableKey>) {
-        let key = normalized(key.into());
-        let marked = self.marked_mut();
+        let (key, marked) = (normalized(key.into()), self.marked_mut());
         marked.contents.remove(&key);
         marked.nulls.insert(key);
     }
@@ -235,8 +234,7 @@ impl Table {
     fn has_only_positions(&self) -> bool {
         // The keys are distinct, so it is enough that none is outside that range.
         let positions = TableKey::Integer(1)..=TableKey::position(self.len() + self.null_count());
-        let keys = self.contents().map.keys();
-        let nulls = self.nulls();
+        let (keys, nulls) = (self.contents().map.keys(), self.nulls());
         let ends = [keys.clone().next(), keys.clone().next_back()];
         let null_ends = [nulls.clone().next(), nulls.clone().next_back()];
         ends.into_iter().chain(null_ends).flatten().all(|key| positions.contains(key))
@@ -339,8 +337,7 @@ fn merged<T>(
     left: impl Iterator<Item = (TableKey, T)>,
     right: impl Iterator<Item = (TableKey, T)>,
 ) -> impl Iterator<Item = (TableKey, T)> {
-    let mut left = left.peekable();
-    let mut right = right.peekable();
+    let (mut left, mut right) = (left.peekable(), right.peekable());
     iter::from_fn(move || {
         let comes_first = |(key, _): &(TableKey, T)| right.peek().is_none_or(|next| *key < next.0);
         left.next_if(comes_first).or_else(|| right.next())
@@ -462,8 +459,7 @@ mod tests {
     fn only_a_table_without_gaps_or_names_is_a_list() {
         assert_ne!(Table::list(), Table::new());
         for key in [TableKey::from(0), 2.into(), "a".into(), true.into()] {
-            let mut with_value = Table::list();
-            let mut with_null = Table::list();
+            let (mut with_value, mut with_null) = (Table::list(), Table::list());
             with_value.insert(key.clone(), 1);
             with_null.insert_null(key.clone());
             assert!(!with_value.is_list() && !with_null.is_list(), "{key:?}");

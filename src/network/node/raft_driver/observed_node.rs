@@ -120,9 +120,9 @@ impl ObservedNode {
             self.responses.push_back(response);
         }
 
-        let steps = self.observer.steps(&self.node);
-        if let Some(simulator) = self.simulator.as_ref().filter(|_| !steps.is_empty()) {
-            simulator.raft_steps(self.node.cluster(), &steps);
+        let events = self.observer.events(&self.node);
+        if let Some(simulator) = self.simulator.as_ref().filter(|_| !events.is_empty()) {
+            simulator.raft_events(self.node.cluster(), &events);
         }
     }
 }

@@ -8,7 +8,6 @@ use crate::core::types::limits::{RAFT_FOUNDERS_MAX, RAFT_MEMBERS_MAX};
 use crate::stores::config::duration::duration_text;
 use crate::stores::config::fields::{FieldValue, Fields};
 use crate::stores::config::nodes::YamlMapping;
-use crate::stores::config::size::parse_size;
 
 /// Reads the `cluster.raft` section. Leaves `data_dir` empty if it is not configured.
 pub(super) fn read_raft(fields: &mut Fields<'_>, quota: &mut Option<u64>) -> RaftOptions {
@@ -136,15 +135,28 @@ const fn role_name(role: RaftRole) -> &'static str {
 
 /// Reads a size such as `1.5GB`. `auto` is None, and `off` the greatest number.
 fn quota_bytes(value: &FieldValue<'_>) -> Result<Option<u64>> {
+    const UNITS: [(&str, u64); 9] = [
+        ("b", 1),
+        ("kb", 1_000),
+        ("mb", 1_000_000),
+        ("gb", 1_000_000_000),
+        ("tb", 1_000_000_000_000),
+        ("kib", 1 << 10),
+        ("mib", 1 << 20),
+        ("gib", 1 << 30),
+        ("tib", 1 << 40),
+    ];
     let text = value.text().unwrap_or_default().trim().to_ascii_lowercase();
     // Tools that follow YAML 1.1 rewrite `off` as `false`.
     if text == "off" || matches!(value.boolean(), Ok(false)) {
         return Ok(Some(u64::MAX));
     }
-    match parse_size(&text) {
+    let bytes = UNITS.into_iter().find_map(|(unit, bytes)| {
+        Some(text.strip_suffix(unit)?.trim_end().parse::<f64>().ok()? * bytes as f64)
+    });
+    match bytes {
         _ if text == "auto" => Ok(None),
-        // A bare number is more likely to mean megabytes than bytes.
-        Some(bytes @ 1..) if text.ends_with('b') => Ok(Some(bytes)),
+        Some(bytes) if (1.0..1e18).contains(&bytes) => Ok(Some(bytes as u64)),
         _ => Err(Error::invalid(
             "this is not a quota; write a size with its unit, such as 500MB or 2GiB, or auto, or off",
         )),

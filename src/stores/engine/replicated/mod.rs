@@ -26,7 +26,6 @@ use crate::core::types::entry::{
     Entry, Key, ListQuery, Operation, OperationResult, Page, PutOptions, Read, ReadPurpose, Version,
 };
 use crate::core::types::error::{Cause, Error, ErrorKind, Outcome, Result};
-use crate::core::types::increment::Increment;
 use crate::core::types::keyspace::Keyspace;
 use crate::core::types::value::Value;
 use crate::network::cluster::ClusterAccess;
@@ -360,11 +359,6 @@ impl Store for ReplicatedStore {
     async fn put(&self, key: Key, value: Value, options: PutOptions) -> Result<Entry> {
         let (call, store) = self.writing().await?;
         call.finish(store.put(key, value, options).await).await
-    }
-
-    async fn increment(&self, key: &Key, increment: Increment) -> Result<Entry> {
-        let (call, store) = self.writing().await?;
-        call.finish(store.increment(key, increment).await).await
     }
 
     async fn delete(&self, key: &Key, if_version: Option<Version>) -> Result<bool> {

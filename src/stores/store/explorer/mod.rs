@@ -1,6 +1,7 @@
 //! Connects programs to the scheduler in `core::explore`: their calls become futures that it answers.
 //!
-//! The Lua API and the Python package use this module.
+//! The Lua API and the Python package use this module. It is hidden, but programs written against a release may call it, so its
+//! public signatures stay.
 
 mod page;
 mod store;
@@ -91,7 +92,12 @@ impl Explorer {
     }
 
     /// Names the line of that future, and the method that the user has called there.
-    pub fn name_site(&self, line: String, method: String, is_in_library: bool) {
+    pub fn name_site(&self, line: String, method: String) {
+        self.name_site_with_origin(line, method, false);
+    }
+
+    /// Is like [`Self::name_site`], and also says whether the call comes from an installed library.
+    pub fn name_site_with_origin(&self, line: String, method: String, is_in_library: bool) {
         self.state().run.name_site(Site { line, method, is_in_library });
     }
 

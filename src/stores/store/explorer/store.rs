@@ -7,9 +7,7 @@ use async_trait::async_trait;
 
 use super::{Explorer, milliseconds};
 use crate::adapters::sql::schema::{KeyLimit, TableNames};
-use crate::core::explore::{
-    Call, KEYSPACE, LockRequest, Operation as Ask, Reply, Run, StoreId, StoreModel,
-};
+use crate::core::explore::{Call, KEYSPACE, Operation as Ask, Reply, Run, StoreId, StoreModel};
 use crate::core::kv::{
     Action, Command, KeyRef, PageQuery, QualifiedKey, SessionStamp, StateMachine, Write,
 };
@@ -21,7 +19,6 @@ use crate::core::types::entry::{
 };
 use crate::core::types::error::{Error, Result};
 use crate::core::types::hlc::HybridTime;
-use crate::core::types::increment::Increment;
 use crate::core::types::keyspace::Keyspace;
 use crate::core::types::value::Value;
 use crate::stores::store::paging::page_from;
@@ -143,8 +140,12 @@ impl ExploredStore {
         keep_after_crash: bool,
         wait: Duration,
     ) -> Result<(ExploredLock, u64)> {
-        let key = QualifiedKey::new(&self.keyspace, key);
-        let operation = Ask::Lock(LockRequest { key, ttl_ms, life_ms, keep_after_crash });
+        let operation = Ask::Lock {
+            key: QualifiedKey::new(&self.keyspace, key),
+            ttl_ms,
+            life_ms,
+            keep_after_crash,
+        };
         let convert = |run: &Run, reply| match reply {
             Reply::Locked { lock, token } => {
                 Ok((ExploredLock { store: self.clone(), run: run.number, number: lock }, token))
@@ -199,15 +200,6 @@ impl Store for ExploredStore {
         match self.write_one(to_put_write(&self.keyspace, &key, &value, options)?).await? {
             ResolvedWrite::Put(entry) => Ok(self.disguise(entry)),
             _ => unreachable!("a put returns its entry"),
-        }
-    }
-
-    async fn increment(&self, key: &Key, increment: Increment) -> Result<Entry> {
-        let key = QualifiedKey::new(&self.keyspace, key);
-        let command = Command::new(Action::Increment { key, increment, make_room: false });
-        match self.write(Ask::Write(Arc::new(command))).await? {
-            ResolvedWrite::Put(entry) => Ok(entry),
-            _ => unreachable!("an increment returns its entry"),
         }
     }
 
@@ -269,7 +261,7 @@ impl ChangeSource for Changes {
             self.store.check_run(self.run)?;
             // The cursor skips the keys that the caller may not read.
             while let Version::Numbered { revision, .. } = self.cursor.last_scanned_version() {
-                let next = Ask::Next { prefix: Arc::clone(&self.prefix), after: revision };
+                let next = Ask::Next(Arc::clone(&self.prefix), revision);
                 if let Some(change) =
                     self.store.look(next, |machine, _, _| self.cursor.next(machine)).await?
                 {

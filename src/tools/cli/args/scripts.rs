@@ -8,7 +8,7 @@ use clap::{Args, ValueHint};
 
 use super::ConfigArgs;
 use crate::core::types::quote::visible;
-use crate::stores::config::{parse_duration, parse_size};
+use crate::stores::config::parse_duration;
 
 /// Arguments of `plimsoll run`.
 #[derive(Debug, Args)]
@@ -46,9 +46,19 @@ pub struct ReplArgs {
     pub config: ConfigArgs,
 }
 
+/// Parses a number of bytes, such as `65536`, `64KiB`, `64MiB` or `1GiB`.
 fn parse_bytes(argument: &str) -> Result<usize, String> {
-    let bytes = parse_size(argument).and_then(|bytes| usize::try_from(bytes).ok());
-    bytes.ok_or_else(|| "write a number of bytes, such as 64MiB".to_owned())
+    let digits = argument.bytes().take_while(u8::is_ascii_digit).count();
+    let (number, unit) = argument.split_at(digits);
+    let shift = match unit {
+        "" | "B" => 0,
+        "KiB" => 10,
+        "MiB" => 20,
+        "GiB" => 30,
+        _ => return Err("write a number of bytes, such as 64MiB".to_owned()),
+    };
+    let number: usize = number.parse().map_err(|_| "write a number of bytes, such as 64MiB")?;
+    number.checked_mul(1 << shift).ok_or_else(|| "the number is too large".to_owned())
 }
 
 fn parse_time(argument: &str) -> Result<Duration, String> {
@@ -78,6 +88,19 @@ Globals: store, errors, json, time, KV; _ is the last value. Type help for examp
 Tab completes, Ctrl-C stops running code, exit or Ctrl-D ends the session.
 Without a terminal, chunks are read from standard input, errors go to
 standard error, and the exit code is 1 if a chunk failed.";
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn byte_sizes_are_parsed_with_their_unit() {
+        for (text, bytes) in [("0", 0), ("7B", 7), ("64KiB", 65_536), ("3MiB", 3 << 20)] {
+            assert_eq!(super::parse_bytes(text), Ok(bytes), "{text}");
+        }
+        for text in ["", "MiB", "64 MiB", "64MB", "-1", "1.5GiB", "99999999999GiB"] {
+            assert!(super::parse_bytes(text).is_err(), "{text}");
+        }
+    }
+}
 
 /// Arguments of `plimsoll explore`.
 #[derive(Debug, Args)]

@@ -9,7 +9,6 @@ use clap::{Arg, Args, Command, ValueHint};
 use super::values::{parse_number, parse_seconds};
 use super::{FormatArgs, LocationArgs, Target};
 use crate::core::types::error::{Error, Result};
-use crate::core::types::hex;
 use crate::core::types::limits::LOCK_TTL_MS_DEFAULT;
 
 /// Arguments of a command on one key.
@@ -52,7 +51,12 @@ impl HexArgs {
         if !self.key_hex {
             return Ok(bytes.to_vec());
         }
-        hex::decode(bytes).ok_or_else(|| {
+        let digit = |byte: &u8| char::from(*byte).to_digit(16);
+        let pairs = bytes.chunks(2).map(|pair| match pair {
+            [high, low] => u8::try_from(digit(high)? << 4 | digit(low)?).ok(),
+            _ => None,
+        });
+        pairs.collect::<Option<_>>().ok_or_else(|| {
             Error::invalid("--key-hex takes pairs of hexadecimal digits, such as 6100")
         })
     }

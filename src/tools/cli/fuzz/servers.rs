@@ -10,7 +10,6 @@ use crate::core::types::quote::shell_word;
 use crate::tools::cli::args::FuzzArgs;
 use crate::tools::cli::output;
 use crate::tools::fuzz::START_TIMEOUT;
-use crate::tools::fuzz::drivers::url::UrlParts;
 use crate::tools::fuzz::faults::{Fault, Folder, Injector, Place, Server, fill_in, host_of};
 
 const SETUP_TIME_MAX: Duration = Duration::from_secs(300);
@@ -33,8 +32,9 @@ pub fn expand_endpoint(args: &FuzzArgs, text: &str) -> Vec<String> {
 pub fn expand_target(args: &FuzzArgs) -> String {
     let url = args.target.split_once("://").filter(|(scheme, _)| !scheme.contains(':'));
     let Some((scheme, rest)) = url else { return args.target.clone() };
-    let UrlParts { login, hosts, rest } = UrlParts::split(rest);
-    format!("{scheme}://{login}{}{rest}", expand_endpoint(args, hosts).join(","))
+    let (authority, end) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    let (login, host) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
+    format!("{scheme}://{login}{}{end}", expand_endpoint(args, host).join(","))
 }
 
 /// Checks that the servers of `--servers` have one command and one endpoint each.

@@ -244,8 +244,7 @@ impl Endpoint {
                 let cursor = Cursor::parse(cursor)?;
                 let query = Query::new().prefix(prefix.to_vec()).cursor(cursor);
                 let page = namespace.list(&query).await?;
-                let mut items = Vec::new();
-                let mut bytes = 0;
+                let (mut items, mut bytes) = (Vec::new(), 0);
                 for row in &page.keys {
                     // The key may have been deleted or have expired since it was listed.
                     if let Some(record) = namespace.get(&row.name).await? {
@@ -360,8 +359,7 @@ impl Endpoint {
 }
 
 async fn write_to_store(store: &StoreHandle, entries: &[ConvertedEntry]) -> Result<usize> {
-    let mut puts = Vec::new();
-    let mut deadlines = Vec::new();
+    let (mut puts, mut deadlines) = (Vec::new(), Vec::new());
     for entry in entries {
         let ConvertedEntry::ForStore { key, value, expires_at, .. } = entry else {
             unreachable!("the entry was converted for another kind of endpoint");

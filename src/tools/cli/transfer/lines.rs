@@ -6,7 +6,7 @@
 //!
 //! Equal entries have equal lines, because [`payload`] sorts the members of maps.
 
-use std::io::{self, BufRead};
+use std::io::{self, Read as _};
 
 use bytes::Bytes;
 use serde_json::value::RawValue;
@@ -14,10 +14,8 @@ use serde_json::value::RawValue;
 use super::endpoint::Item;
 use crate::adapters::json::payload::{self, JsonColumn};
 use crate::adapters::json::{self, envelope};
-use crate::adapters::text;
 use crate::core::types::clock::UnixMillis;
 use crate::core::types::error::{Error, Result};
-use crate::core::types::hex;
 use crate::core::types::limits::{KV_METADATA_BYTES_MAX, KV_VALUE_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use crate::core::types::value::Value;
 use crate::tools::cli::output::json_of_bytes;
@@ -90,24 +88,38 @@ fn decode_bytes(text: &str) -> Option<Bytes> {
     if string("$plimsoll")? != "bytes" {
         return None;
     }
-    hex::decode(string("hex")?).map(Bytes::from)
+    payload::from_hex(&string("hex")?).map(Bytes::from)
 }
 
 /// Reader of an export in UTF-8 or UTF-16, with the line breaks of any system.
 pub(super) struct Lines {
-    input: Box<dyn BufRead>,
+    bytes: io::Bytes<io::BufReader<Box<dyn io::Read>>>,
+    /// Converts two bytes to a unit of UTF-16. None for UTF-8.
+    utf16: Option<fn([u8; 2]) -> u16>,
     follows_return: bool,
     /// Number of the last line that was read, from 1.
     pub number: usize,
 }
 
 impl Lines {
-    pub fn new(input: Box<dyn io::Read>) -> io::Result<Self> {
-        let mut input = text::as_utf8(io::BufReader::new(input))?;
-        if input.fill_buf().is_ok_and(|start| start.starts_with(b"\x1f\x8b")) {
-            return Err(io::Error::other("it is compressed; pipe it through gzip -dc"));
-        }
-        Ok(Self { input, follows_return: false, number: 0 })
+    pub fn new(mut input: Box<dyn io::Read>) -> io::Result<Self> {
+        let mut start = Vec::new();
+        (&mut input).take(2).read_to_end(&mut start)?;
+        let utf16: Option<fn([u8; 2]) -> u16> = match start[..] {
+            [0xff, 0xfe] | [b'{', 0] => Some(u16::from_le_bytes),
+            [0xfe, 0xff] | [0, b'{'] => Some(u16::from_be_bytes),
+            [0x1f, 0x8b] => {
+                return Err(io::Error::other("it is compressed; pipe it through gzip -dc"));
+            }
+            _ => None,
+        };
+        let whole: Box<dyn io::Read> = Box::new(io::Cursor::new(start).chain(input));
+        Ok(Self {
+            bytes: io::BufReader::new(whole).bytes(),
+            utf16,
+            follows_return: false,
+            number: 0,
+        })
     }
 
     /// Returns the next entry, or None at the end.
@@ -123,38 +135,40 @@ impl Lines {
     }
 
     fn next_line(&mut self) -> io::Result<Option<String>> {
+        let no_text = || io::Error::other("the text is not valid Unicode; save the file as UTF-8");
         self.number += 1;
-        // A carriage return and a line feed are one line break.
-        if std::mem::take(&mut self.follows_return) && self.input.fill_buf()?.starts_with(b"\n") {
-            self.input.consume(1);
-        }
-
         let mut line = Vec::new();
         loop {
-            let available = self.input.fill_buf()?;
-            if available.is_empty() {
+            let Some(first) = self.bytes.next().transpose()? else {
                 if line.is_empty() {
                     return Ok(None);
                 }
                 break;
+            };
+            let second = self.utf16.map(|_| self.bytes.next().ok_or_else(no_text)?).transpose()?;
+            let unit = self.utf16.zip(second).map_or(first.into(), |(join, it)| join([first, it]));
+            let follows_return = std::mem::replace(&mut self.follows_return, unit == 0x0d);
+            match unit {
+                0x0a if follows_return => continue,
+                0x0a | 0x0d => break,
+                _ if line.len() >= LINE_BYTES_MAX => {
+                    return Err(io::Error::other(format!(
+                        "it exceeds {LINE_BYTES_MAX} bytes; {EXPECTED}"
+                    )));
+                }
+                _ => line.push(first),
             }
-            let line_break = memchr::memchr2(b'\n', b'\r', available);
-            let length = line_break.unwrap_or(available.len());
-            if line.len() + length > LINE_BYTES_MAX {
-                let problem = format!("it exceeds {LINE_BYTES_MAX} bytes; {EXPECTED}");
-                return Err(io::Error::other(problem));
-            }
-            line.extend_from_slice(&available[..length]);
-            self.follows_return = available.get(length) == Some(&b'\r');
-            self.input.consume(length + usize::from(line_break.is_some()));
-            if line_break.is_some() {
-                break;
+            if let Some(second) = second {
+                line.push(second);
             }
         }
-        // JSON has no NUL, but UTF-16 without its byte order mark has.
-        match String::from_utf8(line) {
-            Ok(line) if !line.contains('\0') => Ok(Some(line)),
-            _ => Err(io::Error::other("the text is not UTF-8; save the file as UTF-8")),
-        }
+        let text = match self.utf16 {
+            Some(join) => {
+                let units = line.as_chunks().0.iter().copied().map(join);
+                char::decode_utf16(units).map(Result::ok).collect()
+            }
+            None => String::from_utf8(line).ok(),
+        };
+        text.map(Some).ok_or_else(no_text)
     }
 }

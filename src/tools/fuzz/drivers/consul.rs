@@ -16,7 +16,7 @@ use crate::core::types::entry::{Condition, Entry, Key, Operation, OperationResul
 use crate::core::types::error::{Error, Result};
 use crate::tools::fuzz::driver::{
     Capabilities, Connection, Driver, condition_failed, entry_answer, new_entry, operations_of,
-    page_answer, unavailable, unsupported, value_number, version_number, write_answer,
+    page_answer, unavailable, value_number, version_number, write_answer,
 };
 use crate::tools::fuzz::promise::Promise;
 use crate::tools::fuzz::values::{parse_value, value_text};
@@ -91,7 +91,6 @@ impl Connection for ConsulConnection {
                 entries.truncate(query.items_max());
                 Ok(page_answer(entries, has_more))
             }
-            Request::Increment(_) => Err(unsupported(request)),
             Request::Put(_) | Request::Delete(_) | Request::Transact(_) => {
                 let results = self.transact(&operations_of(request)).await?;
                 Ok(write_answer(request, results.ok_or_else(|| condition_failed(request))?))

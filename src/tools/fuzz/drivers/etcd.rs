@@ -83,9 +83,7 @@ impl Connection for EtcdConnection {
         match request {
             Request::Get(key) => self.get(key).await,
             Request::List(query) => self.list(query).await,
-            Request::Entry(_) | Request::Has(_) | Request::Increment(_) => {
-                Err(unsupported(request))
-            }
+            Request::Entry(_) | Request::Has(_) => Err(unsupported(request)),
             Request::Put(_) | Request::Delete(_) | Request::Transact(_) => {
                 let results = self.transact(&operations_of(request)).await?;
                 Ok(write_answer(request, results.ok_or_else(|| condition_failed(request))?))

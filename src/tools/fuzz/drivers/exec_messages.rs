@@ -32,9 +32,7 @@ impl Codec<'_> {
             Request::Transact(operations) => {
                 json!({ "op": "transact", "ops": operations.iter().map(|item| self.operation_json(item)).collect::<Json>() })
             }
-            Request::Entry(_) | Request::Has(_) | Request::Increment(_) => {
-                return Err(unsupported(request));
-            }
+            Request::Entry(_) | Request::Has(_) => return Err(unsupported(request)),
         })
     }
 

@@ -18,7 +18,7 @@ mod redis;
 mod s3;
 mod sql_table;
 pub mod sqlite;
-pub(crate) mod url;
+mod url;
 mod version_names;
 mod wire;
 

@@ -191,9 +191,7 @@ impl Connection for PlimsollDriver {
                 let items = page.items.into_iter().map(Self::with_numbered_version).collect();
                 return Ok(page_answer(items, page.has_more));
             }
-            Request::Entry(_) | Request::Has(_) | Request::Increment(_) => {
-                return Err(unsupported(request));
-            }
+            Request::Entry(_) | Request::Has(_) => return Err(unsupported(request)),
             Request::Put(put) => {
                 let options = PutOptions { ttl: put.ttl, condition: put.condition };
                 let value = stored_value(&put.value);

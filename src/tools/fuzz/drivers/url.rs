@@ -17,42 +17,22 @@ pub struct Url {
     pub query: String,
 }
 
-/// The parts of a URL after its scheme, as they were typed. Together they give the text again.
-pub struct UrlParts<'a> {
-    /// The login with its `@`, or nothing.
-    pub login: &'a str,
-    pub hosts: &'a str,
-    /// The path with its first slash, and the query with its question mark.
-    pub rest: &'a str,
-}
-
-impl<'a> UrlParts<'a> {
-    /// Splits the text after `://`. The crate `url` would reject several hosts.
-    pub fn split(text: &'a str) -> Self {
-        let (authority, rest) = text.split_at(text.find(['/', '?']).unwrap_or(text.len()));
-        let (login, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
-        Self { login, hosts, rest }
-    }
-}
-
 impl Url {
     pub fn parse(text: &str) -> Result<Self> {
-        let (scheme, after_scheme) = text.split_once("://").unwrap_or(("", text));
-        let UrlParts { login, hosts, rest } = UrlParts::split(after_scheme);
-        let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let is_bare = login.is_empty() && hosts.is_empty() && path.is_empty();
-        let path = path.strip_prefix('/').unwrap_or(path);
-        let login = login.strip_suffix('@').unwrap_or(login);
+        let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
         let (user, password) = login.split_once(':').unwrap_or(("", login));
         let url = Self {
             scheme: scheme.to_owned(),
             user: decode(user),
             password: decode(password),
-            hosts: if is_bare { "127.0.0.1" } else { hosts }.to_owned(),
+            hosts: if rest.is_empty() { "127.0.0.1" } else { hosts }.to_owned(),
             path: path.to_owned(),
             query: query.to_owned(),
         };
-        if path.contains('@') && hosts.contains(':') && login.is_empty() {
+        if path.contains('@') && authority.contains(':') && login.is_empty() {
             return Err(url.invalid(&"a slash in a password must be written as %2F"));
         }
         if path.chars().chain(query.chars()).any(|it| it <= ' ' || it == '#') {

@@ -378,7 +378,7 @@ impl Pair {
 
     fn compare_entries(&self, now: UnixMillis) -> Verdict {
         for name in NAMES.iter() {
-            let record = self.machine.record(KeyRef::new(&name.0, &name.1), now);
+            let record = self.machine.get(KeyRef::new(&name.0, &name.1), now);
             let found = record.map(|r| (r.value.decode(), r.version, r.deadline));
             let expected = self.spec.entry(now, name);
             let expected = expected.map(|e| (e.value, e.version, e.expires_at));

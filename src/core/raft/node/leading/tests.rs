@@ -1,7 +1,7 @@
 //! Tests the quota of a new leader, which only the crate itself can set.
 
 use super::*;
-use crate::core::kv::{QualifiedKey, StateMachine, Write};
+use crate::core::kv::{QualifiedKey, StateMachine};
 use crate::core::raft::quota::Quota;
 use crate::core::raft::state::SnapshotState;
 use crate::core::raft::{ClusterId, Identity, Member, Options, Request, Role};

@@ -13,8 +13,8 @@ use super::history::{History, Leadership};
 use super::node::{AbstractNode, Role, Verdict, require};
 use super::rule;
 use crate::core::raft::steps::configuration::Configuration;
+use crate::core::raft::steps::event::{Content, Message};
 use crate::core::raft::steps::log::EntryId;
-use crate::core::raft::steps::message::{Content, Message};
 use crate::core::raft::steps::step::Action;
 use crate::core::raft::{RaftId, RequestId};
 

@@ -14,6 +14,7 @@ mod rule;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::configuration::{Change, Configuration};
+use super::event::Event;
 use super::log::{AbstractLog, EntryId};
 use super::step::{Action, Saved, Step};
 use crate::core::raft::RaftId;
@@ -49,30 +50,55 @@ impl RaftSpec {
 
     /// Takes a step if the rules allow it.
     ///
+    /// A step does not show why a follower commits or why a node answers a read. So this method
+    /// checks only that both are right; [`Self::take_event`] also checks their reasons.
+    ///
     /// # Errors
     /// Returns the rule that forbids the step. The state may then contain a part of the step.
     pub fn take(&mut self, step: &Step) -> Result<(), String> {
-        let Step { node: id, ref action } = *step;
-        self.take_action(id, action)?;
+        self.take_step(step).map_err(str::to_owned)
+    }
+
+    /// Takes an event if the rules allow it. A run uses either this method or [`Self::take`].
+    ///
+    /// # Errors
+    /// Returns the rule that forbids the event. The state may then contain a part of the event.
+    pub fn take_event(&mut self, event: &Event) -> Result<(), String> {
+        let id = match event {
+            Event::Step(step) => {
+                self.take(step)?;
+                step.node
+            }
+            Event::Sent(message) => message.from,
+            Event::Received(message) => message.to,
+        };
         if self.ignores_history {
             return Ok(());
         }
 
-        if let Action::Apply { entry, changes: Some(_) } = *action {
-            self.history.check_change(entry, self.start_of_configuration(entry.index - 1))?;
-        }
-        let node = &self.nodes[&id];
-        let configuration = self.start_of_configuration(node.configured_index());
-        self.history.take(id, action, node, configuration)?;
-
+        let node = &*self.nodes.entry(id).or_default();
         let configuration = configuration_at(&self.configurations, node.configured_index());
         let actor = Actor { id, node, configuration, history: &self.history };
-        match *action {
-            Action::Sent(message) => self.messages.send(actor, message)?,
-            Action::Received(message) => self.messages.receive(actor, message)?,
-            _ => self.messages.take(actor, action)?,
+        let verdict = match event {
+            Event::Step(step) => self.messages.take(actor, &step.action),
+            Event::Sent(message) => self.messages.send(actor, *message),
+            Event::Received(message) => self.messages.receive(actor, *message),
+        };
+        verdict.map_err(str::to_owned)
+    }
+
+    fn take_step(&mut self, step: &Step) -> Verdict {
+        self.take_action(step.node, &step.action)?;
+        if self.ignores_history {
+            return Ok(());
         }
-        Ok(())
+
+        if let Action::Apply { entry, changes: Some(_) } = step.action {
+            self.history.check_change(entry, self.start_of_configuration(entry.index - 1))?;
+        }
+        let node = &self.nodes[&step.node];
+        let configuration = self.start_of_configuration(node.configured_index());
+        self.history.take(step.node, &step.action, node, configuration)
     }
 
     fn take_action(&mut self, id: RaftId, action: &Action) -> Verdict {
@@ -127,8 +153,6 @@ impl RaftSpec {
                 Ok(())
             }
             Action::Send { term, .. } => node.send(term),
-            // Only the rules of `messages` look at these.
-            Action::Sent(_) | Action::Received(_) => Ok(()),
 
             Action::Commit { index } => self.commit(id, index),
             Action::Apply { entry, ref changes } => self.apply(id, entry, changes.as_deref()),

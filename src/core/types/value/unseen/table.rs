@@ -28,8 +28,7 @@ pub(crate) fn record_shape(table: &Table, has_one_number_type: bool) -> Option<B
     };
     let others = table.non_array_pairs().map(|(_, value)| value);
     let has_disguised = table.array().iter().chain(others).any(is_disguised);
-    let is_list = table.is_list();
-    let null_count = table.null_count();
+    let (is_list, null_count) = (table.is_list(), table.null_count());
     if !has_disguised && null_count == 0 && (is_list || !table.implies_list()) {
         return None;
     }
@@ -65,11 +64,9 @@ pub(crate) fn restore_shape(table: &mut Table, record: &Bytes) {
     let is_list = cursor.byte("a tag").expect(IS_VALID) == SHAPE_LIST;
     let gaps_max = read_integer(&mut cursor) as usize;
     let nulls = BTreeSet::from_iter((0..cursor.valid_count()).map(|_| read_key(&mut cursor)));
-    let mut by_key = BTreeMap::new();
-    let mut anywhere = BTreeSet::new();
+    let (mut by_key, mut anywhere) = (BTreeMap::new(), BTreeSet::new());
     while !cursor.rest().is_empty() {
-        let key = read_key(&mut cursor);
-        let look = read_integer(&mut cursor);
+        let (key, look) = (read_key(&mut cursor), read_integer(&mut cursor));
         by_key.insert(key, look);
         anywhere.extend((cursor.byte("a flag") == Ok(1)).then_some(look));
     }

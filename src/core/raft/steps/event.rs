@@ -1,12 +1,26 @@
-//! The messages from which a Raft node learns commits and read indexes.
+//! Events of a Raft node: its steps, and the messages from which it learns commits and read indexes.
 
 use std::fmt;
 
 use super::log::EntryId;
+use super::step::Step;
 use crate::core::raft::RaftId;
+
+/// Something that one node does.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Event {
+    /// The node takes a step.
+    Step(Step),
+    /// The node sends a message. A step of the same input may describe that message too.
+    Sent(Message),
+    /// The node handles a message, after it has entered the message's term if it does so.
+    Received(Message),
+}
 
 /// What a message of Raft says about commits or reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
 pub struct Message {
     /// Sender of the message.
     pub from: RaftId,
@@ -23,6 +37,7 @@ pub struct Message {
 /// A `context` is a number that a response repeats, so that it cannot be older than its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[expect(missing_docs, reason = "the comment of a variant explains its fields")]
+#[non_exhaustive]
 pub enum Content {
     /// The leader's entries after `previous` up to `last`, and its commit index.
     Entries { previous: EntryId, last: EntryId, commit: u64 },
@@ -45,6 +60,21 @@ impl Message {
     #[must_use]
     pub const fn new(from: RaftId, to: RaftId, term: u64, content: Content) -> Self {
         Self { from, to, term, content }
+    }
+}
+
+impl Event {
+    /// Describes the event in one line, with the given names for the nodes.
+    pub fn describe(&self, name: impl Fn(RaftId) -> String) -> String {
+        match *self {
+            Self::Step(ref step) => step.describe(name),
+            Self::Sent(Message { from, to, term, content }) => {
+                format!("{} sends {} {content} in term {term}", name(from), name(to))
+            }
+            Self::Received(Message { from, to, term, content }) => {
+                format!("{} receives from {} {content} in term {term}", name(to), name(from))
+            }
+        }
     }
 }
 
