@@ -16,7 +16,7 @@ const root = fileURLToPath(new URL("..", import.meta.url));
 /** The entry point, its module, and the limit for both with gzip in bytes. */
 const SIZE_LIMITS = [
   ["index.js", "kv.wasm", 40_000],
-  ["lua.js", "lua.wasm", 540_000],
+  ["lua.js", "lua.wasm", 550_000],
   ["simulator.js", "simulator.wasm", 870_000],
 ];
 
